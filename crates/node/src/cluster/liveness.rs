@@ -1,4 +1,17 @@
 //! Tracks which peers are reachable. Periodic pings also measure each peer's round trip and clock offset.
+//!
+//! | question | evidence | delay | use it to |
+//! | --- | --- | --- | --- |
+//! | Is the peer [live](Cluster::is_live)? | a reply | false after 4 heartbeat intervals | plan, report health, and choose a leader |
+//! | Is it [suspected](Cluster::is_suspect)? | no request and no reply, or it has ended | 0.8 s and 3 round trips | replace a leader early, if most voters agree |
+//! | Is it [reachable](Cluster::is_reachable)? | live and not suspected | the shorter of the two | choose a replica for a request |
+//! | Has it [ended](super::peers::PeerState::has_ended)? | nothing listens at its address | one connection attempt | stop waiting for it |
+//! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early, also behind a proxy |
+//! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
+//! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often | one ping | keep leaders from it |
+//!
+//! Each answer describes only the link from this node, so none proves that a peer is lost. After a pause of this
+//! process, the answers are [stale](Cluster::is_liveness_stale).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

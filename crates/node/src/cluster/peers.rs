@@ -18,6 +18,7 @@ mod forwarding;
 mod link;
 mod messages;
 mod offsets;
+mod ping;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -68,7 +69,7 @@ pub(crate) struct PeerState {
     /// Its last health report had less free space than its minimum.
     pub(crate) is_disk_full: bool,
     /// It has paused several times, and gets no leaderships that can stay elsewhere.
-    pub(crate) pauses_often: bool,
+    pub(crate) declines_leaders: bool,
     /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.

@@ -213,7 +213,7 @@ async fn hand_over_unreachable(control: &Control) {
 }
 
 fn is_steady(control: &Control, node: NodeId) -> bool {
-    !control.cluster.peers.state(node).pauses_often
+    !control.cluster.peers.state(node).declines_leaders
 }
 
 fn has_space(control: &Control, node: NodeId) -> bool {

@@ -11,10 +11,8 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::link::Lane;
+use super::ping::Pong;
 use crate::host::frames::gather::NEAR;
-
-/// An optional byte after the suspects in the reply to a ping. An older release ignores it, because it is no whole id.
-const PAUSES_OFTEN: u8 = 1;
 
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
@@ -31,34 +29,28 @@ impl Peers {
         self.update_state(node, |state| {
             state.pings_since_request = state.pings_since_request.saturating_add(1);
         });
-        if let Some((physical_us, suspects)) = body.split_first_chunk() {
+        if let Some(pong) = Pong::decode(&body) {
             let received_us = self.inner.host.clock.hybrid().physical_us();
-            let mut offsets = self.inner.offsets.lock();
-            offsets.observe_round_trip(
+            self.inner.offsets.lock().observe_round_trip(
                 node,
                 sent_us,
-                u64::from_be_bytes(*physical_us),
+                pong.physical_us,
                 received_us,
             );
-            drop(offsets);
-            let (suspects, rest) = suspects.as_chunks();
-            self.update_state(node, |state| state.pauses_often = rest == [PAUSES_OFTEN]);
-            let suspects = suspects.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect();
-            self.silences().report(node, suspects);
+            self.update_state(node, |state| state.declines_leaders = pong.declines_leaders);
+            self.silences().report(node, pong.suspects.into_iter().collect());
         }
         Ok(())
     }
 
     /// The reply to a ping: the physical clock and, on request, the peers that this node suspects.
-    pub(crate) fn pong(&self, with_suspects: bool, pauses_often: bool) -> Bytes {
-        let mut body = self.inner.host.clock.hybrid().physical_us().to_be_bytes().to_vec();
-        if with_suspects {
-            let own = self.own();
-            let suspects = self.silences().reported_by(own);
-            body.extend(suspects.iter().flat_map(|node| node.0.to_be_bytes()));
-            body.extend(pauses_often.then_some(PAUSES_OFTEN));
+    pub(crate) fn pong(&self, with_suspects: bool, declines_leaders: bool) -> Bytes {
+        let physical_us = self.inner.host.clock.hybrid().physical_us();
+        if !with_suspects {
+            return Pong { physical_us, ..Pong::default() }.encode();
         }
-        body.into()
+        let suspects = self.silences().reported_by(self.own()).into_iter().collect();
+        Pong { physical_us, suspects, declines_leaders }.encode()
     }
 
     /// Requests a closed timestamp from a range's leader. The timestamp is not earlier than this request.

@@ -161,7 +161,7 @@ fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Repl
         && (is_origin || !handle.has_streams())
         && kv.cluster.is_live(to.node)
         && !kv.cluster.cannot_connect(to.node)
-        && !kv.cluster.peers.state(to.node).pauses_often
+        && !kv.cluster.peers.state(to.node).declines_leaders
         && offset <= kv.host.config.max_clock_offset
         && !kv.cluster.leases.may_be_silent(to.node)
         && !handle.group.status().joint
