@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, ReplicaId};
 
+use crate::{Candidate, TransferCause};
+
 /// The replicas of a range, by role.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Replicas {
@@ -84,6 +86,8 @@ pub struct Peer {
     pub is_caught_up: bool,
     /// Whether leadership may be transferred to the replica. False for a while after a failed transfer.
     pub may_lead: bool,
+    /// The flaws of the replica's node as a leader.
+    pub candidate: Candidate,
     /// The last index that the replica has reported to this leader as applied and synced. The replica counts
     /// the members as of that entry.
     pub applied: u64,
@@ -189,16 +193,20 @@ impl Range<'_> {
         if self.target.voters.contains(&leader) && self.is_admitted(leader.node) {
             return None;
         }
-        let is_eligible = |voter: &ReplicaId| {
-            let peer = self.peer(*voter);
+        // Any other voter would have to transfer the range again.
+        let successors = self.target.voters.iter().copied().filter(|voter| {
             *voter != leader
                 && self.actual.voters[0].contains(voter)
                 && self.is_admitted(voter.node)
-                && peer.is_reachable
-                && peer.is_caught_up
-                && peer.may_lead
-        };
-        self.target.voters.iter().copied().find(is_eligible).map(Step::Transfer)
+                && self.peer(*voter).may_lead
+        });
+        let candidates = successors.map(|voter| {
+            let Peer { mut candidate, is_reachable, is_caught_up, .. } = self.peer(voter);
+            candidate.is_unreachable |= !is_reachable;
+            candidate.lacks_log |= !is_caught_up;
+            (voter, candidate)
+        });
+        TransferCause::Forced.choose(candidates).map(Step::Transfer)
     }
 
     /// Moves the configuration towards the target voters and learners.

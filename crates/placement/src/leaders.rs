@@ -1,10 +1,16 @@
 //! Chooses leadership transfers.
 
+mod fitness;
+
 use std::collections::BTreeMap;
 
 use latitude_types::{NodeId, RangeId};
 
+pub use self::fitness::{Candidate, Fitness, Flaw, TransferCause};
 use crate::NodeInfo;
+
+/// A node may take part in this many times more transfers if their ranges are urgent.
+const URGENT_FACTOR: usize = 16;
 
 /// A range, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +23,8 @@ pub struct RangeInfo {
     pub leader: Option<NodeId>,
     /// Whether the configuration is joint.
     pub is_joint: bool,
+    /// Whether clients notice a misplaced leader: the range is busy, or its keyspace has a leader preference.
+    pub is_urgent: bool,
     /// The target of a leadership transfer in progress. The caller may leave an abandoned transfer here, to
     /// keep the range unchanged for a while.
     pub transferring_to: Option<NodeId>,
@@ -29,8 +37,8 @@ pub struct ReplicaInfo {
     pub node: NodeId,
     /// True for a voter, false for a learner.
     pub is_voter: bool,
-    /// Whether the replica has the leader's log, except for entries in flight.
-    pub is_caught_up: bool,
+    /// Whether [`TransferCause::Balance`] accepts the replica.
+    pub is_fit: bool,
 }
 
 /// A proposed leadership transfer.
@@ -44,7 +52,7 @@ pub struct Transfer {
     pub to: NodeId,
 }
 
-/// Returns the leadership transfers to start now. There are two kinds, each sorted by range id:
+/// Returns the leadership transfers to start now. There are two kinds, each with the urgent ranges first:
 ///
 /// 1. Transfers to the preferred leader, wherever it is able to lead.
 /// 2. Transfers of ranges whose preferred leader is down. Any node may lead these. A node that leads two or
@@ -53,14 +61,14 @@ pub struct Transfer {
 ///
 /// A node is the source or target of at most `per_node_max` transfers at once, including those in progress. A
 /// failed transfer leaves its range without a leader for a while, so many transfers on one node could leave
-/// much of the data without a leader.
+/// much of the data without a leader. The limit for urgent ranges is 16 times as high.
 pub fn rebalance_leaders(
     nodes: &[NodeInfo],
     ranges: &[RangeInfo],
     per_node_max: usize,
 ) -> Vec<Transfer> {
     let mut ranges: Vec<&RangeInfo> = ranges.iter().collect();
-    ranges.sort_unstable_by_key(|range| range.id);
+    ranges.sort_unstable_by_key(|range| (!range.is_urgent, range.id));
     let mut plan = Plan::new(nodes, &ranges, per_node_max);
     for range in &ranges {
         if let Some(preferred) = range.replicas.first() {
@@ -135,11 +143,12 @@ impl Plan {
     }
 
     fn can_lead(&self, replica: &ReplicaInfo) -> bool {
-        self.is_live(replica.node) && replica.is_voter && replica.is_caught_up
+        self.is_live(replica.node) && replica.is_voter && replica.is_fit
     }
 
-    fn has_room(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|node| node.transfers < self.per_node_max)
+    fn has_room(&self, node: NodeId, range: &RangeInfo) -> bool {
+        let limit = self.per_node_max * if range.is_urgent { URGENT_FACTOR } else { 1 };
+        self.nodes.get(&node).is_some_and(|node| node.transfers < limit)
     }
 
     /// Proposes a leadership transfer to `to`, if another node leads the range and a transfer is allowed now.
@@ -150,7 +159,7 @@ impl Plan {
             return;
         }
         let to = to.node;
-        if !self.has_room(from) || !self.has_room(to) {
+        if !self.has_room(from, range) || !self.has_room(to, range) {
             return;
         }
         self.nodes.entry(from).and_modify(|node| {
@@ -206,11 +215,12 @@ mod tests {
                     .map(|(id, flags)| ReplicaInfo {
                         node: NodeId(*id),
                         is_voter: flags[0],
-                        is_caught_up: flags[1],
+                        is_fit: flags[1],
                     })
                     .collect(),
                 leader: leader.map(|i| NodeId(ids[i])),
                 is_joint,
+                is_urgent: false,
                 transferring_to: to.map(|i| NodeId(ids[i])),
             })
     }
@@ -220,6 +230,34 @@ mod tests {
             ranges.iter_mut().zip(1..).for_each(|(range, id)| range.id = RangeId(id));
             ranges
         })
+    }
+
+    #[test]
+    fn urgent_ranges_move_first_and_in_larger_numbers() {
+        let nodes = [1, 2].map(|id| NodeInfo {
+            id: NodeId(id),
+            region: "r".into(),
+            zone: "z".into(),
+            live: true,
+            replicas: 0,
+            leaders: 0,
+        });
+        let replicas =
+            [1, 2].map(|id| ReplicaInfo { node: NodeId(id), is_voter: true, is_fit: true });
+        let moved = |first_urgent: u64| -> Vec<u64> {
+            let range = |id| RangeInfo {
+                id: RangeId(id),
+                replicas: replicas.to_vec(),
+                leader: Some(NodeId(2)),
+                is_joint: false,
+                is_urgent: id >= first_urgent,
+                transferring_to: None,
+            };
+            let ranges: Vec<_> = (1..=100).map(range).collect();
+            rebalance_leaders(&nodes, &ranges, 4).iter().map(|transfer| transfer.range.0).collect()
+        };
+        assert_eq!(moved(99), [99, 100, 1, 2]);
+        assert_eq!(moved(11), Vec::from_iter(11..=74));
     }
 
     proptest! {
@@ -234,7 +272,7 @@ mod tests {
                 prop_assert_eq!(range.leader, Some(transfer.from));
                 prop_assert!(!range.is_joint && range.transferring_to.is_none());
                 let to = range.replicas.iter().find(|replica| replica.node == transfer.to).unwrap();
-                prop_assert!(to.is_voter && to.is_caught_up && live(to.node));
+                prop_assert!(to.is_voter && to.is_fit && live(to.node));
                 prop_assert!(transfer.from != transfer.to && live(transfer.from));
                 let others = transfers.iter().filter(|other| other.range == transfer.range);
                 prop_assert_eq!(others.count(), 1);
@@ -274,7 +312,7 @@ mod tests {
             for range in ranges.iter().filter(|range| !range.is_joint) {
                 let first = range.replicas[0];
                 let leads = |id| nodes.iter().any(|node| node.id == id && node.live);
-                let can = first.is_voter && first.is_caught_up && leads(first.node);
+                let can = first.is_voter && first.is_fit && leads(first.node);
                 if can && range.leader.is_some_and(leads) {
                     prop_assert_eq!(range.leader, Some(first.node));
                 }

@@ -5,6 +5,7 @@
 //!   nodes, policy ──▶ place ────▶ replica sets of new ranges, preferred leader first
 //!   count ──▶ split_points ─────▶ start keys of the ranges of a new keyspace
 //!   nodes, ranges ──▶ rebalance_leaders ──▶ leadership transfers to start now
+//!   a voter ──▶ Candidate::fitness ──▶ whether it may lead
 //!   the whole cluster ──▶ plan ─▶ replica changes to start now, and blocked changes
 //!   requests ──▶ load::Meter ───▶ rates by region, hot keys, split keys
 //!   a hot range, CPU ──▶ plan::split_gain ──▶ whether a split would serve more requests
@@ -34,7 +35,9 @@ mod spread;
 
 pub use controller::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
 pub use home::{Survive, home_voters};
-pub use leaders::{RangeInfo, ReplicaInfo, Transfer, rebalance_leaders};
+pub use leaders::{
+    Candidate, Fitness, Flaw, RangeInfo, ReplicaInfo, Transfer, TransferCause, rebalance_leaders,
+};
 pub use place::{ReplicaSet, founders, meta_replicas, place};
 pub use plan::plan;
 pub use policy::{ParsePolicyError, PerRegion, Policy, REPLICAS_DEFAULT, Unsatisfiable};

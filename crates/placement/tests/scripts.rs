@@ -141,13 +141,14 @@ impl goldenscript::Runner for Runner {
                 let replica = |node: &u32| ReplicaInfo {
                     node: NodeId(*node),
                     is_voter: *learner != Some(*node),
-                    is_caught_up: *behind != Some(*node),
+                    is_fit: *behind != Some(*node),
                 };
                 let range = RangeInfo {
                     id: RangeId(*id),
                     replicas: replicas.iter().map(replica).collect(),
                     leader: leader.map(NodeId),
                     is_joint: *joint,
+                    is_urgent: false,
                     transferring_to: to.map(NodeId),
                 };
                 self.ranges.insert(*id, range);

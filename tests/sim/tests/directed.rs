@@ -22,6 +22,7 @@ mod health;
 mod homes;
 mod incidents;
 mod kept_logs;
+mod leaders;
 mod learners;
 mod leases;
 mod locks;

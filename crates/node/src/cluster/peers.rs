@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
 use latitude_directory::{CHANGES_LEVEL, LEVEL};
-use latitude_rpc::pb::peer::{Frame, Greeting, Message};
+use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
@@ -66,8 +66,12 @@ pub(crate) struct PeerState {
     pub(crate) restores_folds: bool,
     /// It answers requests for health reports.
     pub(crate) reports_health: bool,
-    /// Its last health report had less free space than its minimum.
+    /// Its last health report had less free space than its minimum. A missed report changes nothing.
     pub(crate) is_disk_full: bool,
+    /// It has reported a shutdown since its last start.
+    pub(crate) is_stopping: bool,
+    /// In its last health report, its clock disagreed with the majority.
+    pub(crate) is_clock_unsynced: bool,
     /// It has paused several times, and gets no leaderships that can stay elsewhere.
     pub(crate) declines_leaders: bool,
     /// The number of starts of its store. 0 before the first greeting.
@@ -233,9 +237,13 @@ impl Peers {
         });
     }
 
-    /// Records the state of a peer's disk, from its health report.
-    pub(crate) fn on_disk_report(&self, node: NodeId, is_full: bool) {
-        self.update_state(node, |state| state.is_disk_full = is_full);
+    /// Records the faults in a peer's health report.
+    pub(crate) fn on_health_report(&self, node: NodeId, report: &HealthReport) {
+        self.update_state(node, |state| {
+            state.is_disk_full = report.disk_full;
+            state.is_stopping = report.stopping;
+            state.is_clock_unsynced = report.clock_unsynced;
+        });
     }
 
     /// Records the features, the version and the address in a peer's greeting.
@@ -244,6 +252,7 @@ impl Peers {
             state.level = greeting.feature_level;
             state.restores_folds = greeting.restores_folds;
             state.reports_health = greeting.reports_health;
+            state.is_stopping &= greeting.store_starts <= state.starts;
             state.starts = state.starts.max(greeting.store_starts);
         });
         let version = if greeting.version.is_empty() { "0.1.0" } else { &greeting.version };

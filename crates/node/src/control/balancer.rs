@@ -1,4 +1,5 @@
-//! Transfers leaderships to spread them over the nodes. The rule is in `latitude_placement`.
+//! Transfers leaderships to spread them over the nodes, and away from this node while it has a fault. The rules are
+//! in `latitude_placement`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,28 +7,28 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
+use latitude_placement::load::Meter;
+use latitude_placement::{RangeInfo, ReplicaInfo, Transfer, TransferCause, rebalance_leaders};
 use latitude_probe::Mark;
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_streams::Reachability;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Control;
+use super::{Control, candidates};
 use crate::cluster::Cluster;
-use crate::control::health::is_short_of_disk;
 use crate::control::records::node_info;
 use crate::replica::handle::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The cooldown of a range after this task has transferred its leadership, in election timeouts.
 const COOLDOWN_TIMEOUTS: u32 = 3;
-/// The most concurrent transfers for balancing.
+/// The most concurrent transfers for balancing, except those of urgent ranges.
 const TRANSFERS_MAX: usize = 4;
 /// The most concurrent transfers when a node gives up all its leaderships.
 const HAND_OVERS_MAX: usize = 256;
 /// While no leader moves, one check is skipped for every this many replicas, because a check also visits
-/// quiescent ones.
+/// quiescent ones. Each load period still has a check.
 const REPLICAS_PER_CHECK: usize = 256;
 
 /// Balances leaders until the node stops.
@@ -36,6 +37,8 @@ pub(crate) async fn run(control: Arc<Control>) {
     let mut in_cooldown: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut fenced = false;
     let mut skipped = 0;
+    let skipped_max =
+        (control.host.config.thresholds.period().as_secs() as usize).saturating_sub(1);
     loop {
         sleep(CHECK_INTERVAL).await;
         if control.host.is_draining() {
@@ -65,7 +68,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
             transfer_all(led, |handle| {
-                transfer_target(&control, handle, |node| has_space(&control, node))
+                transfer_target(&control, handle, TransferCause::DiskFull, |_| true)
             })
             .await;
             continue;
@@ -73,7 +76,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         hand_over_unreachable(&control).await;
         in_cooldown.retain(|_, since| since.elapsed() < cooldown);
         let replicas = control.replicas.count();
-        if in_cooldown.is_empty() && skipped < replicas / REPLICAS_PER_CHECK {
+        if in_cooldown.is_empty() && skipped < (replicas / REPLICAS_PER_CHECK).min(skipped_max) {
             skipped += 1;
             continue;
         }
@@ -97,80 +100,83 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         // Only the leader knows which followers have caught up, and only it can transfer. But ranges led
         // elsewhere must be counted. Otherwise each node would see its peers as idle, and leaderships would
         // bounce between them.
+        let (id, replicas) = (handle.id(), Vec::new());
+        let only_counted = RangeInfo {
+            id,
+            replicas,
+            leader,
+            is_joint: false,
+            is_urgent: false,
+            transferring_to: None,
+        };
         if leader != Some(own) {
-            let (id, replicas) = (handle.id(), Vec::new());
-            ranges.push(RangeInfo { id, replicas, leader, is_joint: false, transferring_to: None });
+            ranges.push(only_counted);
             continue;
         }
         let record = directory.range(handle.id()).unwrap_or(&handle.record);
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        // A voter that is not an origin yet lacks the others' local writes, and would only transfer the
-        // leadership again.
-        let may_lead =
-            |node| !handle.has_streams() || origins.iter().any(|origin| origin.node == node);
         let is_changing = record.next().is_some() || !record.leaving().is_empty();
+        let is_held = is_changing || in_cooldown.contains_key(&handle.id());
+        if record.voters.first() == Some(&handle.group.replica()) && !is_held {
+            // The range stays with its preferred leader, so its voters need no rating.
+            ranges.push(only_counted);
+            continue;
+        }
+        let is_fit = |replica| {
+            let candidate = candidates::of_voter(&control.cluster, handle, &status, replica);
+            TransferCause::Balance.accepts(candidate.fitness())
+        };
         let replicas = record.replicas().map(|replica| ReplicaInfo {
             node: replica.node,
-            is_voter: status.voters.contains(&replica) && may_lead(replica.node),
-            is_caught_up: replica == handle.group.replica()
-                || handle.group.keeps_up(&status, replica),
+            is_voter: status.voters.contains(&replica),
+            is_fit: replica == handle.group.replica() || is_fit(replica),
         });
         ranges.push(RangeInfo {
             id: handle.id(),
             replicas: replicas.collect(),
             leader,
             is_joint: status.joint,
-            transferring_to: (is_changing || in_cooldown.contains_key(&handle.id())).then_some(own),
+            is_urgent: directory.prefer(record.keyspace).is_some()
+                || control.kv.meters.read(handle, Meter::is_busy) == Some(true),
+            transferring_to: is_held.then_some(own),
         });
     }
     let nodes: Vec<_> = directory
         .nodes()
         .map(|record| {
             let mut info = node_info(record);
-            info.live = can_take_over(&control.cluster, record.id)
-                && has_space(control, record.id)
-                && is_steady(control, record.id)
-                && !control.cluster.cannot_connect(record.id);
+            info.live = record.id == own || is_node_fit(&control.cluster, record.id);
             info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
         .collect();
-    let mine = |transfer: &latitude_placement::Transfer| transfer.from == own;
-    let mut transfers = Vec::new();
-    for transfer in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX).into_iter().filter(mine) {
-        let Some(handle) = control.replicas.get(transfer.range) else { continue };
-        in_cooldown.insert(transfer.range, Instant::now());
+    let mut by_target: BTreeMap<NodeId, Vec<Replica>> = BTreeMap::new();
+    for Transfer { range, to, .. } in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX) {
+        in_cooldown.insert(range, Instant::now());
         if control.cluster.leases.are_in_use() {
             Mark::TransferUnderLease.hit();
         }
-        transfers.push(async move {
-            if !is_fit_to_lead(&control.cluster, transfer.to).await {
-                return;
-            }
-            match handle.group.transfer_leader(transfer.to).await {
-                Ok(()) => {
-                    tracing::debug!(range = %transfer.range, to = %transfer.to, "transferred leadership")
-                }
-                Err(error) => tracing::debug!(range = %transfer.range, %error, "leadership transfer failed"),
-            }
-        });
+        by_target.entry(to).or_default().extend(control.replicas.get(range));
     }
     // Each transfer takes a round trip, so they run concurrently.
+    let transfers = by_target.into_iter().map(|(to, led)| async move {
+        if is_still_fit(&control.cluster, to).await {
+            transfer_all(led, |_| Some(to)).await;
+        }
+    });
     join_all(transfers).await;
 }
 
-/// Whether a node is live, and would not refuse a transfer because it has just started.
-fn can_take_over(cluster: &Cluster, node: NodeId) -> bool {
-    cluster.is_live(node) && !cluster.leases.may_be_silent(node)
+fn is_node_fit(cluster: &Cluster, node: NodeId) -> bool {
+    TransferCause::Balance.accepts(candidates::of_node(cluster, node).fitness())
 }
 
-/// Checks with a node that it is neither stopping nor short of disk, since its last report may be older. A leadership
-/// would end with the process of a stopping node, and a full one would refuse the range's writes.
-async fn is_fit_to_lead(cluster: &Cluster, node: NodeId) -> bool {
-    if !cluster.peers.state(node).reports_health {
-        return true;
+/// Rates a node by a new report, because it may have begun to stop or filled its disk since the last poll.
+async fn is_still_fit(cluster: &Cluster, node: NodeId) -> bool {
+    if cluster.peers.state(node).reports_health {
+        let Some(report) = health_of(cluster, node).await else { return false };
+        cluster.peers.on_health_report(node, &report);
     }
-    health_of(cluster, node).await.is_some_and(|report| !report.stopping && !report.disk_full)
+    is_node_fit(cluster, node)
 }
 
 async fn health_of(cluster: &Cluster, node: NodeId) -> Option<HealthReport> {
@@ -207,17 +213,9 @@ async fn hand_over_unreachable(control: &Control) {
             let reached = voters.iter().filter(|voter| !silences.reports(target, **voter));
             silences.reports(target, own) && reached.count() * 2 > voters.len()
         };
-        transfer_target(control, handle, reaches_quorum)
+        transfer_target(control, handle, TransferCause::Forced, reaches_quorum)
     })
     .await;
-}
-
-fn is_steady(control: &Control, node: NodeId) -> bool {
-    !control.cluster.peers.state(node).declines_leaders
-}
-
-fn has_space(control: &Control, node: NodeId) -> bool {
-    !is_short_of_disk(control, node)
 }
 
 /// Transfers every leadership that another node can take. Returns whether that finished within `time_limit`.
@@ -230,20 +228,24 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
             return led.is_empty();
         }
         // Retry until the deadline: a voter may still become eligible.
-        transfer_all(led, |handle| transfer_target(control, handle, |_| Instant::now() < deadline))
-            .await;
+        transfer_all(led, |handle| {
+            transfer_target(control, handle, TransferCause::Forced, |_| Instant::now() < deadline)
+        })
+        .await;
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Transfers each leadership to the voter that `choose` returns, if it returns one.
-async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<ReplicaId>) {
+async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<NodeId>) {
     let choose = &choose;
     let transfer = |handle: Replica| async move {
-        if let Some(to) = choose(&handle)
-            && let Err(error) = handle.group.transfer_leader(to.node).await
-        {
-            tracing::debug!(range = %handle.id(), %error, "leadership transfer failed");
+        let Some(to) = choose(&handle) else { return };
+        match handle.group.transfer_leader(to).await {
+            Ok(()) => tracing::debug!(range = %handle.id(), %to, "transferred leadership"),
+            Err(error) => {
+                tracing::debug!(range = %handle.id(), %error, "leadership transfer failed")
+            }
         }
     };
     stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
@@ -256,24 +258,22 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
-/// The best target for a leadership transfer among the voters that pass `is_fit`. Prefers one with disk
-/// space, then one that does not pause often, then the longest log.
+/// The best target for a leadership transfer among the voters that pass `is_allowed`. The longest log wins a tie.
 fn transfer_target(
     control: &Control,
     handle: &Replica,
-    is_fit: impl Fn(NodeId) -> bool,
-) -> Option<ReplicaId> {
+    cause: TransferCause,
+    is_allowed: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     let (group, status) = (&handle.group, handle.group.status());
-    let can_lead = |voter: &ReplicaId| {
-        *voter != group.replica()
-            && is_fit(voter.node)
-            && can_take_over(&control.cluster, voter.node)
-            && group.keeps_up(&status, *voter)
+    let mut voters = Vec::from_iter(status.voters.iter().copied());
+    voters.retain(|voter| *voter != group.replica() && is_allowed(voter.node));
+    voters.sort_by_cached_key(|voter| group.matched(*voter));
+    let rate = |voter: ReplicaId| {
+        (voter.node, candidates::of_voter(&control.cluster, handle, &status, voter))
     };
-    let voters = status.voters.iter().copied().filter(can_lead);
     // Keep the target of a transfer in flight. Two targets would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.transfer_target(token));
-    begun.filter(can_lead).or(voters.max_by_key(|voter| {
-        (has_space(control, voter.node), is_steady(control, voter.node), group.matched(*voter))
-    }))
+    let kept = cause.choose(begun.filter(|voter| voters.contains(voter)).map(rate));
+    kept.or_else(|| cause.choose(voters.into_iter().rev().map(rate)))
 }

@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Control;
 use crate::cluster::Cluster;
-use crate::control::members;
 use crate::control::records::to_replicas;
+use crate::control::{candidates, members};
 use crate::host::Host;
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
@@ -380,6 +380,7 @@ impl ChangeState {
                 has_data: answer.map_or(matched.is_some(), |answer| answer.exists),
                 is_caught_up: matched.is_some_and(|matched| matched >= caught_up),
                 may_lead,
+                candidate: candidates::of_node(cluster, replica.node),
                 applied: answer.map_or(0, |answer| answer.applied),
                 is_gone: directory.is_gone(replica.node),
             }

@@ -185,7 +185,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         let reports =
             collect(&control.replicas, &directory, request, |id| others.contains(&id)).await;
         for (node, report) in &reports {
-            control.cluster.peers.on_disk_report(*node, report.disk_full);
+            control.cluster.peers.on_health_report(*node, report);
         }
         control.host.throttle.on_reports(&reports);
         observe_directories(&control, &reports);
@@ -213,18 +213,11 @@ pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaI
 
 /// Whether a node last reported that its whole store is permanently quarantined.
 pub(crate) fn has_damaged_store(control: &Control, node: NodeId) -> bool {
-    has_reported(control, node, |report| report.store_damaged)
-}
-
-/// Whether a node last reported less free space than its minimum.
-pub(crate) fn is_short_of_disk(control: &Control, node: NodeId) -> bool {
-    has_reported(control, node, |report| report.disk_full)
-}
-
-fn has_reported(control: &Control, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
     match control.cluster.node() == Ok(node) {
-        true => fault(&report(&control.replicas, HealthRequest::default())),
-        false => control.health_cache.polled.lock().get(&node).is_some_and(fault),
+        true => report(&control.replicas, HealthRequest::default()).store_damaged,
+        false => {
+            control.health_cache.polled.lock().get(&node).is_some_and(|report| report.store_damaged)
+        }
     }
 }
 

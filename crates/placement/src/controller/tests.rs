@@ -135,11 +135,18 @@ fn a_departing_leader_transfers_leadership_first() {
         [Step::Transfer(r(3, 1))],
         "n2 is not an origin yet"
     );
+    // A full disk is the last resort.
+    let mut full = actual.clone();
+    for (filled, target) in [(2, 3), (3, 2)] {
+        full.peers.get_mut(&r(filled, 1)).unwrap().candidate.is_disk_full = true;
+        assert_eq!(next_steps(&desired, &full), [Step::Transfer(r(target, 1))]);
+    }
     // The leader skips a replica to which a transfer could fail, or has just failed.
     for disqualify in [
         |peer: &mut Peer| peer.is_reachable = false,
         |peer: &mut Peer| peer.is_caught_up = false,
         |peer: &mut Peer| peer.may_lead = false,
+        |peer: &mut Peer| peer.candidate.has_just_started = true,
     ] {
         let mut actual = actual.clone();
         disqualify(actual.peers.get_mut(&r(2, 1)).unwrap());

@@ -190,6 +190,7 @@ impl Range {
                 has_data: self.stored.contains_key(&replica),
                 is_caught_up: self.stored.get(&replica) == Some(&self.last),
                 may_lead: true,
+                candidate: Default::default(),
                 applied: self.reported.get(&replica).copied().unwrap_or(0),
                 is_gone: self.gone.contains(&replica.node),
             };

@@ -1,10 +1,8 @@
-//! After each metering period, splits large or hot ranges and transfers busy ones to their preferred leader.
+//! After each metering period, splits large or hot ranges.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use latitude_directory::{Directory, RangeRecord};
-use latitude_placement::load::{Meter, Verdict};
+use latitude_placement::load::Verdict;
 use latitude_placement::plan::{Cluster, Limits, is_cpu_bound, plan, split_gain};
 use latitude_storage::{middle_key, shortest_bound};
 use latitude_types::{Key, RangeId};
@@ -71,7 +69,6 @@ async fn relieve(kv: &Kv, handle: &Replica, candidates: &mut Candidates) {
         }
         candidates.hot.extend(load_key(kv, handle).map(|at| (range, at)));
     }
-    hand_over(kv, &directory, record, handle);
 }
 
 /// Splits at most one candidate, because a split outdates the reports.
@@ -144,34 +141,5 @@ async fn split_at(kv: &Kv, range: RangeId, at: Key, cause: Cause) {
             };
         }
         Err(error) => tracing::debug!(%range, ?cause, %error, "an automatic split failed"),
-    }
-}
-
-/// Transfers a range to its preferred leader, if it is busy or its keyspace has a leader preference.
-fn hand_over(kv: &Kv, directory: &Directory, record: &RangeRecord, handle: &Replica) {
-    let Some(&to) = record.voters.first().filter(|to| **to != handle.group.replica()) else {
-        return;
-    };
-    let is_wanted = |meter: &Meter| meter.is_busy() || directory.prefer(record.keyspace).is_some();
-    let is_origin = handle.group.origins().borrow().iter().any(|origin| origin.node == to.node);
-    let offset = Duration::from_millis(kv.cluster.peers.clock_offset_ms(to.node).unsigned_abs());
-    if kv.meters.read(handle, is_wanted) == Some(true)
-        && record.next().is_none()
-        && record.leaving().is_empty()
-        && (is_origin || !handle.has_streams())
-        && kv.cluster.is_live(to.node)
-        && !kv.cluster.cannot_connect(to.node)
-        && !kv.cluster.peers.state(to.node).declines_leaders
-        && offset <= kv.host.config.max_clock_offset
-        && !kv.cluster.leases.may_be_silent(to.node)
-        && !handle.group.status().joint
-    {
-        // The target must first confirm that it has the log. Other ranges do not wait for that.
-        let handle = handle.clone();
-        kv.host.tasks.spawn("leader transfer", async move {
-            if let Err(error) = handle.group.transfer_leader(to.node).await {
-                tracing::debug!(range = %handle.id(), %error, "leadership transfer failed");
-            }
-        });
     }
 }

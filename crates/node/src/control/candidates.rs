@@ -1,0 +1,47 @@
+//! Collects the facts by which `latitude_placement` rates a voter as the next leader.
+
+use std::time::Duration;
+
+use latitude_consensus::GroupStatus;
+use latitude_placement::Candidate;
+use latitude_types::{NodeId, ReplicaId};
+
+use crate::cluster::Cluster;
+use crate::replica::handle::Replica;
+
+/// The flaws that all replicas of a peer share.
+pub(super) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
+    let state = cluster.peers.state(node);
+    let offset = Duration::from_millis(cluster.peers.clock_offset_ms(node).unsigned_abs());
+    // If this node's clock is wrong, every peer has an offset.
+    let has_offset = offset > cluster.host.config.max_clock_offset && !cluster.peers.is_unsynced();
+    Candidate {
+        is_unreachable: !cluster.is_live(node),
+        has_just_started: cluster.leases.may_be_silent(node),
+        is_stopping: state.is_stopping,
+        has_wrong_clock: state.is_clock_unsynced || has_offset,
+        is_disk_full: state.is_disk_full,
+        cannot_connect: cluster.cannot_connect(node),
+        declines: state.declines_leaders,
+        ..Candidate::default()
+    }
+}
+
+/// The flaws of another voter of a range that this node leads.
+pub(super) fn of_voter(
+    cluster: &Cluster,
+    handle: &Replica,
+    status: &GroupStatus,
+    voter: ReplicaId,
+) -> Candidate {
+    let directory = cluster.catalog.current();
+    let record = directory.range(handle.id()).unwrap_or(&handle.record);
+    let staying = record.next().map_or(&record.voters, |next| &next.voters);
+    let is_origin = handle.group.origins().borrow().iter().any(|origin| origin.node == voter.node);
+    Candidate {
+        lacks_log: !handle.group.keeps_up(status, voter),
+        is_no_origin: handle.has_streams() && !is_origin,
+        is_leaving: !staying.contains(&voter),
+        ..of_node(cluster, voter.node)
+    }
+}

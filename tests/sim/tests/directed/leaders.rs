@@ -1,0 +1,90 @@
+//! Which node leads while the preferred one has a fault.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use latitude_client::{Level, wire};
+use latitude_sim::Layout;
+use latitude_sim::workload::KEYSPACE;
+use tokio::time::sleep;
+
+use super::script::{SECOND, Script, play, put, regions};
+
+const FULL: u64 = 1 << 20;
+
+/// Runs a script on a keyspace that prefers the region of n3.
+fn led_by_n3(seed: u64, ranges: u32, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    let tick = Duration::from_millis(10);
+    let mut layout = Layout { tick, near: (tick, tick), rebalance: true, ..regions(seed) };
+    layout.thresholds.window = 8 * SECOND;
+    let prefer = layout.regions[2].clone();
+    play(
+        layout,
+        wire::CreateKeyspaceRequest { prefer, ranges, ..Default::default() },
+        async move |test| {
+            until_n3_leads(test, ranges as usize, 5).await?;
+            script(test).await
+        },
+    );
+}
+
+/// Waits at most `seconds` until each range has a leader, and n3 leads `count` of them. Returns the time taken.
+async fn until_n3_leads(test: &Script, count: usize, seconds: u32) -> Result<Duration> {
+    let began = test.host.now();
+    loop {
+        let ranges = test.host.client.admin().ranges(KEYSPACE).await?;
+        let leaders: Vec<_> = ranges.iter().map(|range| range.leader).collect();
+        let took = test.host.now() - began;
+        ensure!(took <= seconds * SECOND, "n3 should lead {count} after {took:?}: {leaders:?}");
+        if !leaders.contains(&0) && leaders.iter().filter(|node| **node == 3).count() == count {
+            return Ok(took);
+        }
+        sleep(SECOND / 2).await;
+    }
+}
+
+/// Sends strict writes to n1. Each must succeed within `latency_max`, and their range must keep its leader.
+async fn write_steadily(test: &Script, seconds: u32, latency_max: Duration) -> Result<()> {
+    let (before, until) = (test.range_of("k").await?, test.host.now() + seconds * SECOND);
+    while test.host.now() < until {
+        let sent = test.host.now();
+        test.send(1, Level::Strict, put("k", "v")).await?;
+        let took = test.host.now() - sent;
+        ensure!(took <= latency_max, "the write at {sent:?} took {took:?}");
+        sleep(SECOND / 4).await;
+    }
+    let after = test.range_of("k").await?;
+    ensure!(after.term == before.term, "{before:?} became {after:?}");
+    Ok(())
+}
+
+#[test]
+fn a_preferred_node_gets_no_leader_while_it_is_full_and_then_all_at_once() {
+    led_by_n3(1, 32, async |test| {
+        test.on(|cluster| cluster.set_free_space(3, FULL)).await;
+        until_n3_leads(test, 0, 5).await?;
+        write_steadily(test, 10, SECOND).await?;
+        test.on(|cluster| cluster.set_free_space(3, 1 << 40)).await;
+        until_n3_leads(test, 32, 6).await.map(drop)
+    });
+}
+
+#[test]
+fn a_peer_stays_full_although_its_report_is_missed() {
+    led_by_n3(2, 1, async |test| {
+        for node in [1, 2, 3] {
+            test.on(move |cluster| cluster.set_free_space(node, FULL)).await;
+            sleep(4 * SECOND).await;
+        }
+        let term = test.range_of("k").await?.term;
+        // The link returns at different times between two polls.
+        for _ in 0..4 {
+            test.on(|cluster| cluster.partition(2, 3)).await;
+            sleep(SECOND * 7 / 2).await;
+            test.on(|cluster| cluster.heal()).await;
+            sleep(4 * SECOND).await;
+        }
+        ensure!(test.range_of("k").await?.term == term, "the range went to a full node");
+        Ok(())
+    });
+}
