@@ -12,6 +12,7 @@ pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod leases;
 pub(crate) mod liveness;
+mod pace;
 mod pauses;
 pub(crate) mod peers;
 pub(crate) mod replica_choice;
@@ -22,6 +23,7 @@ pub(crate) mod wall_clock;
 
 use std::sync::Arc;
 
+use latitude_placement::slowness::Detector;
 use latitude_types::{ClusterIdentity, Error, NodeId, Reason};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, watch};
@@ -55,6 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) phase: watch::Sender<Option<StartupPhase>>,
     membership: Arc<SetOnce<Membership>>,
     pauses: Pauses,
+    pace: Mutex<Detector>,
 }
 
 impl Cluster {
@@ -76,6 +79,7 @@ impl Cluster {
             phase: watch::Sender::new(Some(StartupPhase::Opening)),
             membership,
             pauses: Pauses::default(),
+            pace: Mutex::default(),
         }
     }
 
@@ -98,6 +102,7 @@ impl Cluster {
         tasks.spawn("incarnations", incarnations::run(this()));
         tasks.spawn("catalog persistence", stored_directory::run(this()));
         tasks.spawn("liveness", liveness::run(this()));
+        tasks.spawn("pace", pace::run(this()));
         tasks.spawn("wall clock", wall_clock::run(this()));
         tasks.spawn("peer discovery", discovery::run(this()));
     }

@@ -40,7 +40,7 @@ use self::clock::Clock;
 use self::config::NodeConfig;
 use self::events::Events;
 use self::metrics::Metrics;
-use self::ports::CpuMeter;
+use self::ports::{CpuMeter, StallMeter};
 use self::settings::RuntimeSettings;
 use self::tasks::Tasks;
 use self::throttle::Throttle;
@@ -71,6 +71,7 @@ pub(crate) struct Host {
     pub(crate) disk_full: AtomicBool,
     pub(crate) throttle: Throttle,
     pub(crate) cpu: Mutex<CpuWindow>,
+    pub(crate) stalls: Box<dyn StallMeter>,
 }
 
 fn store_failure(message: &str) -> String {

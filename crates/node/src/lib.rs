@@ -42,7 +42,7 @@ pub use admin::salvage::{Salvage, SalvagedKeyspace};
 pub use cluster::peers::Decompressor;
 pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
-pub use host::ports::{Console, CpuMeter, Ports, Process, Secrets};
+pub use host::ports::{Console, CpuMeter, Ports, Process, Secrets, StallMeter};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::{Cpu, Thresholds};
 pub use node::{Node, StartError};

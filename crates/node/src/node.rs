@@ -106,6 +106,7 @@ impl Node {
             failpoints,
             secrets,
             cpu,
+            stalls,
             console,
             seed,
         } = ports;
@@ -172,6 +173,7 @@ impl Node {
             disk_full: AtomicBool::new(false),
             throttle: Throttle::default(),
             cpu: Mutex::default(),
+            stalls,
         });
         let cluster = Arc::new(Cluster::new(&host, identity, incarnations, leases));
         let auth = Arc::new(Auth::new(&cluster, secrets));

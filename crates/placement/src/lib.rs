@@ -6,6 +6,7 @@
 //!   count ──▶ split_points ─────▶ start keys of the ranges of a new keyspace
 //!   nodes, ranges ──▶ rebalance_leaders ──▶ leadership transfers to start now
 //!   a voter ──▶ Candidate::fitness ──▶ whether it may lead
+//!   syncs, stalls ──▶ slowness::Detector ──▶ whether a node is much slower than its peers
 //!   the whole cluster ──▶ plan ─▶ replica changes to start now, and blocked changes
 //!   requests ──▶ load::Meter ───▶ rates by region, hot keys, split keys
 //!   a hot range, CPU ──▶ plan::split_gain ──▶ whether a split would serve more requests
@@ -30,6 +31,7 @@ pub mod load;
 mod place;
 pub mod plan;
 mod policy;
+pub mod slowness;
 mod split;
 mod spread;
 

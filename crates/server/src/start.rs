@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, SnapshotSettings, Step};
-use latitude_node::adapters::{FlushThread, SystemClock, SystemSecrets};
+use latitude_node::adapters::{FlushThread, StallThread, SystemClock, SystemSecrets};
 use latitude_node::{Limits, Node, NodeConfig, Ports, StartError};
 use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
@@ -266,6 +266,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         failpoints: failpoints()?,
         secrets: Arc::new(SystemSecrets),
         cpu: Box::new(SystemCpu::new("/")),
+        stalls: Box::new(StallThread::start()),
         console: Some(latitude_console::routes),
         process: Some(Arc::new(ServerProcess::new(options))),
         seed: rand::make_rng::<StdRng>().random(),

@@ -157,6 +157,11 @@ pub trait Engine: View + 'static {
         Usage::default()
     }
 
+    /// The size of the batches that were written since the store was opened; 0 if unknown.
+    fn written_bytes(&self) -> u64 {
+        0
+    }
+
     /// The flushes and compactions that are due. It reads no file but takes the engine's locks, so sample it
     /// instead of calling it for each request.
     fn backlog(&self) -> Backlog {

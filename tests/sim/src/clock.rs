@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use latitude_clock::PhysicalClock;
 
@@ -53,13 +54,19 @@ pub(crate) struct NodeClock {
     sim: SimClock,
     /// The time at which the clocks were stopped; [`RUNNING`] while they run.
     stopped_at_us: Arc<AtomicU64>,
+    /// The sum of the stops that have ended.
+    stopped_for_us: Arc<AtomicU64>,
 }
 
 const RUNNING: u64 = u64::MAX;
 
 impl NodeClock {
     pub(crate) fn new(sim: SimClock) -> Self {
-        Self { sim, stopped_at_us: Arc::new(AtomicU64::new(RUNNING)) }
+        Self {
+            sim,
+            stopped_at_us: Arc::new(AtomicU64::new(RUNNING)),
+            stopped_for_us: Arc::default(),
+        }
     }
 
     /// Stops both clocks.
@@ -69,7 +76,14 @@ impl NodeClock {
 
     /// Restarts both clocks, at the present time.
     pub(crate) fn resume(&self) {
-        self.stopped_at_us.store(RUNNING, Ordering::Relaxed);
+        let stopped_at = self.stopped_at_us.swap(RUNNING, Ordering::Relaxed);
+        self.stopped_for_us
+            .fetch_add(self.sim.monotonic_us().saturating_sub(stopped_at), Ordering::Relaxed);
+    }
+
+    /// The sum of the stops that have ended. A stopped process cannot measure the current one.
+    pub(crate) fn stopped_for(&self) -> Duration {
+        Duration::from_micros(self.stopped_for_us.load(Ordering::Relaxed))
     }
 
     fn elapsed_us(&self) -> u64 {

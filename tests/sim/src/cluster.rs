@@ -452,6 +452,7 @@ impl Cluster {
             clock: Arc::clone(&clock),
             sync_delay: sync_delay.clone(),
             cpu: cpu.clone(),
+            stalls: ports_clock.clone(),
             net: SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone())
                 .of_node(self.invariants.clone()),
             trace: self.trace.clone(),

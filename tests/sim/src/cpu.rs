@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use latitude_node::{Cpu, CpuMeter};
+use latitude_node::{Cpu, CpuMeter, StallMeter};
 
+use crate::clock::NodeClock;
 use crate::cluster::NO_PANIC;
 
 /// The CPU that a node measures. It is unknown until it is set.
@@ -20,5 +21,12 @@ impl SimCpu {
 impl CpuMeter for SimCpu {
     fn measure(&mut self, _: Duration) -> Option<Cpu> {
         *self.0.lock().expect(NO_PANIC)
+    }
+}
+
+/// The stalls of a node are its pauses.
+impl StallMeter for NodeClock {
+    fn total(&self) -> Duration {
+        self.stopped_for()
     }
 }

@@ -70,6 +70,21 @@ impl Group {
         if !self.keeps_up(&status, to) {
             return Err(TransferError::Behind(to.node));
         }
+        self.give_up(leadership, to).await
+    }
+
+    /// Transfers leadership to a voter that [has the log](Self::has_log), however old its last reply is. A leader whose
+    /// process keeps stalling may receive no reply in time.
+    pub async fn transfer_unconfirmed(&self, to: NodeId) -> Result<(), TransferError> {
+        let status = self.status();
+        let (leadership, target) = check_transfer(&status, to)?;
+        if !self.has_log(&status, target) {
+            return Err(TransferError::Behind(to));
+        }
+        self.give_up(leadership, target).await
+    }
+
+    async fn give_up(&self, leadership: LeaderToken, to: ReplicaId) -> Result<(), TransferError> {
         // Record the transfer before it starts: from then on openraft's leader accepts nothing and must send
         // no heartbeats.
         *self.handed_over() = Some((leadership, to));
@@ -80,11 +95,13 @@ impl Group {
 
     /// On the leader: whether another replica is responsive, and lacks only entries that may be in flight.
     pub fn keeps_up(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
-        let is_near = || {
-            status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
-        };
-        !status.unresponsive.contains(&replica)
-            && (status.caught_up.contains(&replica) || is_near())
+        !status.unresponsive.contains(&replica) && self.has_log(status, replica)
+    }
+
+    /// On the leader: whether another replica lacks only entries that may be in flight.
+    pub fn has_log(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
+        status.caught_up.contains(&replica)
+            || status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
     }
 
     /// Whether a voter replies to a new message in time, and has the log up to `index`. [`Self::keeps_up`]

@@ -8,7 +8,7 @@
 //! | Has it [ended](super::peers::PeerState::has_ended)? | nothing listens at its address | one connection attempt | stop waiting for it |
 //! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early, also behind a proxy |
 //! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
-//! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often | one ping | keep leaders from it |
+//! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often, or is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
 //!
 //! Each answer describes only the link from this node, so none proves that a peer is lost. After a pause of this
 //! process, the answers are [stale](Cluster::is_liveness_stale).
@@ -62,9 +62,9 @@ impl Cluster {
         self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()
     }
 
-    /// Whether this node has paused so often that it declines leaderships.
-    pub(crate) fn pauses_often(&self) -> bool {
-        self.pauses.are_frequent()
+    /// Whether this node declines leaderships: it pauses often, is slow, or was so recently.
+    pub(crate) fn declines_leaders(&self) -> bool {
+        self.pauses.are_frequent() || self.pace.lock().declines_leaders()
     }
 
     /// After a longer gap between two rounds of pings, a healthy peer's last reply may be too old.
@@ -163,12 +163,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         cluster.pauses.tick(cluster.tick_gap_max());
         warn_of_distance(&cluster, &mut too_far);
         let time_limit = cluster.liveness_timeout();
+        let pace = cluster.pace.lock().report();
 
         for node in cluster.other_nodes() {
             let peers = cluster.peers.clone();
             cluster.host.tasks.spawn("ping", async move {
                 // A failed ping shows as a missing reply.
-                let _ = tokio::time::timeout(time_limit, peers.ping(node)).await;
+                let _ = tokio::time::timeout(time_limit, peers.ping(node, pace)).await;
             });
         }
         sleep(every).await;

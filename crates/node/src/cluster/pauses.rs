@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use latitude_placement::slowness::probation_after_relapse;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -10,11 +11,6 @@ use tokio::time::Instant;
 const DOUBT_MAX: Duration = Duration::from_secs(3);
 /// A pause of this length costs the node its leaderships.
 const LONG: Duration = Duration::from_secs(1);
-/// Long pauses belong to one series unless this much time lies between them.
-const SERIES_GAP: Duration = Duration::from_secs(600);
-/// The node declines leaderships for this long after the second pause of a series. Each further pause doubles the time.
-const DECLINE_MIN: Duration = Duration::from_secs(15);
-const DECLINE_MAX: Duration = Duration::from_secs(480);
 
 /// The record of a task that runs at a fixed interval.
 #[derive(Default)]
@@ -34,8 +30,8 @@ impl State {
         if self.last_tick.is_none_or(|last| now - last <= LONG) {
             return self.long_pause;
         }
-        let earlier = self.long_pause.filter(|(ended, _)| now - *ended < SERIES_GAP);
-        let doubled = earlier.map(|(_, wait)| (wait * 2).clamp(DECLINE_MIN, DECLINE_MAX));
+        let doubled =
+            self.long_pause.and_then(|(ended, wait)| probation_after_relapse(wait, now - ended));
         Some((now, doubled.unwrap_or_default()))
     }
 }

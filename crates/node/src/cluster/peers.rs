@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
 use latitude_directory::{CHANGES_LEVEL, LEVEL};
+use latitude_placement::slowness::Pace;
 use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
@@ -72,8 +73,10 @@ pub(crate) struct PeerState {
     pub(crate) is_stopping: bool,
     /// In its last health report, its clock disagreed with the majority.
     pub(crate) is_clock_unsynced: bool,
-    /// It has paused several times, and gets no leaderships that can stay elsewhere.
+    /// It pauses often, or is or was slow. It gets no leaderships that can stay elsewhere.
     pub(crate) declines_leaders: bool,
+    /// The arrival of its last ping, and the speed that it reported there.
+    pub(super) pace: Option<(Instant, Pace)>,
     /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.
@@ -243,6 +246,8 @@ impl Peers {
             state.is_disk_full = report.disk_full;
             state.is_stopping = report.stopping;
             state.is_clock_unsynced = report.clock_unsynced;
+            // Its next reply to a ping may come too late to prevent a transfer.
+            state.declines_leaders |= report.slow_sync_ms > 0 || report.stalled_percent > 0;
         });
     }
 

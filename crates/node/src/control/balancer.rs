@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use latitude_placement::load::Meter;
+use latitude_placement::slowness::Slowness;
 use latitude_placement::{RangeInfo, ReplicaInfo, Transfer, TransferCause, rebalance_leaders};
 use latitude_probe::Mark;
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
@@ -67,13 +68,17 @@ pub(crate) async fn run(control: Arc<Control>) {
             // As a leader it would reject every write. It keeps a range only if no other voter has space.
             let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
-            transfer_all(led, |handle| {
+            transfer_all(&control.cluster, led, |handle| {
                 transfer_target(&control, handle, TransferCause::DiskFull, |_| true)
             })
             .await;
             continue;
         }
         hand_over_unreachable(&control).await;
+        if let Some(slowness) = control.cluster.slowness() {
+            hand_over_slow(&control, slowness).await;
+            continue;
+        }
         in_cooldown.retain(|_, since| since.elapsed() < cooldown);
         let replicas = control.replicas.count();
         if in_cooldown.is_empty() && skipped < (replicas / REPLICAS_PER_CHECK).min(skipped_max) {
@@ -160,7 +165,7 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
     // Each transfer takes a round trip, so they run concurrently.
     let transfers = by_target.into_iter().map(|(to, led)| async move {
         if is_still_fit(&control.cluster, to).await {
-            transfer_all(led, |_| Some(to)).await;
+            transfer_all(&control.cluster, led, |_| Some(to)).await;
         }
     });
     join_all(transfers).await;
@@ -206,7 +211,7 @@ async fn hand_over_unreachable(control: &Control) {
     };
     let mut led = control.replicas.all();
     led.retain(|handle| handle.leads() && silences.is_lost(own, &voters_of(handle)));
-    transfer_all(led, |handle| {
+    transfer_all(&control.cluster, led, |handle| {
         let voters = voters_of(handle);
         // If the others can connect nowhere, only this node can win an election.
         let reaches_quorum = |target| {
@@ -214,6 +219,19 @@ async fn hand_over_unreachable(control: &Control) {
             silences.reports(target, own) && reached.count() * 2 > voters.len()
         };
         transfer_target(control, handle, TransferCause::Forced, reaches_quorum)
+    })
+    .await;
+}
+
+/// Transfers each leadership for which a fit voter is known to be much faster. Another voter may be about to find that
+/// it is slow too, or may run an older release that would return the range.
+async fn hand_over_slow(control: &Control, slowness: Slowness) {
+    let cluster = &control.cluster;
+    let is_faster = |node| cluster.pace_of(node).is_some_and(|pace| slowness.is_outpaced_by(pace));
+    let mut led = control.replicas.all();
+    led.retain(|handle| handle.leads());
+    transfer_all(cluster, led, |handle| {
+        transfer_target(control, handle, TransferCause::Slow, is_faster)
     })
     .await;
 }
@@ -228,7 +246,7 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
             return led.is_empty();
         }
         // Retry until the deadline: a voter may still become eligible.
-        transfer_all(led, |handle| {
+        transfer_all(&control.cluster, led, |handle| {
             transfer_target(control, handle, TransferCause::Forced, |_| Instant::now() < deadline)
         })
         .await;
@@ -237,11 +255,19 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
 }
 
 /// Transfers each leadership to the voter that `choose` returns, if it returns one.
-async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<NodeId>) {
+async fn transfer_all(
+    cluster: &Cluster,
+    led: Vec<Replica>,
+    choose: impl Fn(&Replica) -> Option<NodeId>,
+) {
     let choose = &choose;
     let transfer = |handle: Replica| async move {
         let Some(to) = choose(&handle) else { return };
-        match handle.group.transfer_leader(to).await {
+        let transferred = match cluster.is_starved() {
+            true => handle.group.transfer_unconfirmed(to).await,
+            false => handle.group.transfer_leader(to).await,
+        };
+        match transferred {
             Ok(()) => tracing::debug!(range = %handle.id(), %to, "transferred leadership"),
             Err(error) => {
                 tracing::debug!(range = %handle.id(), %error, "leadership transfer failed")

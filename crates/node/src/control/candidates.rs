@@ -9,14 +9,24 @@ use latitude_types::{NodeId, ReplicaId};
 use crate::cluster::Cluster;
 use crate::replica::handle::Replica;
 
+/// A starved node allows replies to be this much older, because they wait until its process runs again.
+const STALL_ALLOWANCE: Duration = Duration::from_secs(2);
+
 /// The flaws that all replicas of a peer share.
 pub(super) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
     let state = cluster.peers.state(node);
     let offset = Duration::from_millis(cluster.peers.clock_offset_ms(node).unsigned_abs());
-    // If this node's clock is wrong, every peer has an offset.
-    let has_offset = offset > cluster.host.config.max_clock_offset && !cluster.peers.is_unsynced();
+    let is_starved = cluster.is_starved();
+    // If this node's clock is wrong, or it reads replies late, every peer has an offset.
+    let has_offset = offset > cluster.host.config.max_clock_offset
+        && !cluster.peers.is_unsynced()
+        && !is_starved;
+    let is_live = match is_starved {
+        true => cluster.time_since_reply(node) <= cluster.liveness_timeout() + STALL_ALLOWANCE,
+        false => cluster.is_live(node),
+    };
     Candidate {
-        is_unreachable: !cluster.is_live(node),
+        is_unreachable: !is_live,
         has_just_started: cluster.leases.may_be_silent(node),
         is_stopping: state.is_stopping,
         has_wrong_clock: state.is_clock_unsynced || has_offset,
@@ -39,7 +49,10 @@ pub(super) fn of_voter(
     let staying = record.next().map_or(&record.voters, |next| &next.voters);
     let is_origin = handle.group.origins().borrow().iter().any(|origin| origin.node == voter.node);
     Candidate {
-        lacks_log: !handle.group.keeps_up(status, voter),
+        lacks_log: match cluster.is_starved() {
+            true => !handle.group.has_log(status, voter),
+            false => !handle.group.keeps_up(status, voter),
+        },
         is_no_origin: handle.has_streams() && !is_origin,
         is_leaving: !staying.contains(&voter),
         ..of_node(cluster, voter.node)

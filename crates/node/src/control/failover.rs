@@ -104,7 +104,8 @@ fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
     cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
-/// The number of unsuspected voters that come before this node. The preferred leader is first.
+/// The number of unsuspected voters that come before this node. The preferred leader is first, and voters that
+/// decline leaderships are last.
 fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
     let directory = cluster.catalog.current();
@@ -112,6 +113,10 @@ fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let voters = handle.group.voters();
     let silent = cluster.peers.silences().reported_by(own.node);
     let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
-    let mut in_line = in_line.filter(|voter| !silent.contains(&voter.node));
-    in_line.position(|voter| *voter == own).map(|place| place as u32)
+    let mut in_line: Vec<_> = in_line.filter(|voter| !silent.contains(&voter.node)).collect();
+    in_line.sort_by_cached_key(|voter| match **voter == own {
+        true => cluster.declines_leaders(),
+        false => cluster.peers.state(voter.node).declines_leaders,
+    });
+    in_line.into_iter().position(|voter| *voter == own).map(|place| place as u32)
 }

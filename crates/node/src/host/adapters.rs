@@ -1,6 +1,8 @@
 //! The production implementations of the ports: system clocks, randomness, and threads that sync the disk and
 //! hash passwords.
 
+mod stalls;
+
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,6 +15,7 @@ use latitude_storage::{Engine, Error, Kind, Result};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
+pub use self::stalls::StallThread;
 use crate::host::ports::Secrets;
 
 /// The system's clocks.

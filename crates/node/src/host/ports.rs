@@ -26,6 +26,8 @@ pub struct Ports {
     pub secrets: Arc<dyn Secrets>,
     /// Measures the CPU that the process uses and could get.
     pub cpu: Box<dyn CpuMeter>,
+    /// Measures the time in which the process does not run.
+    pub stalls: Box<dyn StallMeter>,
     /// The web console, if the node has one.
     pub console: Option<Console>,
     /// The process, unless several nodes share it.
@@ -59,6 +61,13 @@ pub trait Process: Send + Sync {
 pub trait CpuMeter: Send + Sync {
     /// The mean since the previous call, which was `elapsed` ago. `None` if it is unknown.
     fn measure(&mut self, elapsed: Duration) -> Option<Cpu>;
+}
+
+/// Measures the time in which the operating system does not run the node's process. Work that waits for the node's
+/// other work does not count.
+pub trait StallMeter: Send + Sync {
+    /// The sum of all stalls so far.
+    fn total(&self) -> Duration;
 }
 
 /// Cryptography for credentials: randomness that is independent of the seed, and slow hashes that do not

@@ -45,6 +45,13 @@ impl Syncs {
         std::mem::take(&mut recent.longest).max(running.unwrap_or_default())
     }
 
+    /// The duration of the last sync, or of the running one if that is longer already.
+    pub(crate) fn latest(&self) -> Duration {
+        let recent = self.recent.lock();
+        let last = recent.ended.back().map(|sync| sync.end - sync.start);
+        last.max(recent.running_since.map(|since| since.elapsed())).unwrap_or_default()
+    }
+
     /// Estimates how long a write waited for this store during its replication. A sync that outlasted the replication
     /// does not count, because the other replicas formed the quorum.
     pub(super) fn time_of_write(&self, replication: Range<Instant>) -> Duration {

@@ -88,3 +88,106 @@ fn a_peer_stays_full_although_its_report_is_missed() {
         Ok(())
     });
 }
+
+async fn health(test: &Script) -> Result<wire::ClusterHealth> {
+    Ok(test.host.client.status_of("node-1:7400").await?.health.unwrap_or_default())
+}
+
+/// Checks that the status names n3 with this cause, and that n3 may stop. A slow node can miss a survey.
+async fn is_named(test: &Script, cause: &str) -> Result<()> {
+    let (problem, deadline) = (format!("n3 is slow: {cause}"), test.host.now() + 5 * SECOND);
+    loop {
+        let found = health(test).await?;
+        if found.problems.concat().contains(&problem)
+            && found.needed.iter().all(|needed| needed.node != 3)
+        {
+            return Ok(());
+        }
+        ensure!(test.host.now() < deadline, "{found:?}");
+    }
+}
+
+#[test]
+fn a_slow_disk_loses_its_leaders_and_waits_twice_as_long_after_a_relapse() {
+    led_by_n3(3, 12, async |test| {
+        for probation in [15, 30] {
+            test.on(|cluster| cluster.slow_disk(3, SECOND / 2)).await;
+            until_n3_leads(test, 0, 20).await?;
+            // The other two nodes share the ranges.
+            sleep(3 * SECOND).await;
+            is_named(test, "its disk").await?;
+            write_steadily(test, 17, SECOND * 2 / 3).await?;
+            test.on(|cluster| cluster.slow_disk(3, Duration::ZERO)).await;
+            sleep(9 * SECOND).await;
+            let found = health(test).await?;
+            ensure!(found.healthy(), "on probation: {found:?}");
+            let took = until_n3_leads(test, 12, probation + 3).await?;
+            ensure!(took > (probation - 5) * SECOND, "the leaders returned after {took:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_starved_node_loses_its_leaders_and_gets_none_back() {
+    led_by_n3(4, 12, async |test| {
+        let starve = async {
+            loop {
+                test.on(|cluster| cluster.pause(3)).await;
+                sleep(SECOND * 6 / 10).await;
+                test.on(|cluster| cluster.resume(3)).await;
+                sleep(SECOND / 10).await;
+            }
+        };
+        let check = async {
+            until_n3_leads(test, 0, 20).await?;
+            sleep(3 * SECOND).await;
+            is_named(test, "its process").await?;
+            write_steadily(test, 17, SECOND * 2 / 3).await
+        };
+        tokio::select! {
+            biased;
+            result = check => result,
+            result = starve => result,
+        }
+    });
+}
+
+#[test]
+fn neither_a_slow_link_nor_equally_slow_disks_move_a_leader() {
+    led_by_n3(5, 1, async |test| {
+        test.on(|cluster| cluster.delay(3, 2, SECOND / 2)).await;
+        write_steadily(test, 15, 3 * SECOND).await?;
+        test.on(|cluster| cluster.remove_all_delays()).await;
+        for delay in [SECOND / 2, Duration::ZERO] {
+            for node in [1, 2, 3] {
+                test.on(move |cluster| cluster.slow_disk(node, delay)).await;
+            }
+            write_steadily(test, 15, 3 * SECOND).await?;
+            let problems = health(test).await?.problems.concat();
+            ensure!(!problems.contains("slow"), "{problems}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_slow_leader_stays_without_a_fit_voter_and_is_not_slow_without_peers() {
+    led_by_n3(6, 1, async |test| {
+        for node in [1, 2] {
+            test.on(move |cluster| cluster.set_free_space(node, FULL)).await;
+        }
+        let term = test.range_of("k").await?.term;
+        test.on(|cluster| cluster.slow_disk(3, SECOND / 2)).await;
+        sleep(20 * SECOND).await;
+        ensure!(test.range_of("k").await?.term == term, "the range went to a full node");
+        test.on(|cluster| cluster.isolate(3)).await;
+        // The reports of the peers expire after 10 s.
+        for is_slow in [true, false] {
+            sleep(6 * SECOND).await;
+            let found = test.host.client.status_of("node-3:7400").await?.health.unwrap_or_default();
+            ensure!(found.problems.concat().contains("n3 is slow") == is_slow, "{found:?}");
+        }
+        Ok(())
+    });
+}

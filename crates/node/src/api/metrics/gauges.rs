@@ -119,6 +119,14 @@ const GAUGES: &[Reading] = &[
             at.services.cluster.membership().is_some() && at.services.cluster.peers.is_unsynced(),
         )
     }),
+    ("node_slow", "1 if the node's disk or process is much slower than those of its peers", |at| {
+        u64::from(at.services.cluster.slowness().is_some())
+    }),
+    (
+        "declines_leaders",
+        "1 if the node is slow or pauses often, and for a while afterwards",
+        |at| u64::from(at.services.cluster.declines_leaders()),
+    ),
     ("log_bytes", "Bytes in the logs of this node's replicas", |at| {
         at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
     }),

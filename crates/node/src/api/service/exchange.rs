@@ -293,7 +293,7 @@ impl Peer {
 
     fn ping(&self, call: Call, body: &Bytes) -> Reply {
         let cluster = &self.control.cluster;
-        Reply::Ready(call.success(cluster.peers.pong(!body.is_empty(), cluster.pauses_often())))
+        Reply::Ready(call.success(cluster.peers.on_ping(self.id, body, cluster.declines_leaders())))
     }
 
     fn close(&self, call: Call, body: Bytes) -> Reply {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{Class, Transport, TransportError};
+use latitude_placement::slowness::Pace;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId};
 use prost::Message as _;
@@ -11,17 +12,20 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::link::Lane;
-use super::ping::Pong;
+use super::ping::{Ping, Pong};
 use crate::host::frames::gather::NEAR;
 
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.
-    pub(crate) async fn ping(&self, node: NodeId) -> Result<(), TransportError> {
+    pub(crate) async fn ping(
+        &self,
+        node: NodeId,
+        pace: Option<Pace>,
+    ) -> Result<(), TransportError> {
         let sent = Instant::now();
         let sent_us = self.inner.host.clock.hybrid().physical_us();
         let to = ReplicaId { node, ..ReplicaId::default() };
-        // The body requests the suspected peers. An older release ignores it.
-        let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
+        let (kind, body) = (pb::MessageKind::Ping, Ping { pace }.encode());
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let round_trip = sent.elapsed();
         self.prepare_forwarding(node);
@@ -43,12 +47,13 @@ impl Peers {
         Ok(())
     }
 
-    /// The reply to a ping: the physical clock and, on request, the peers that this node suspects.
-    pub(crate) fn pong(&self, with_suspects: bool, declines_leaders: bool) -> Bytes {
+    /// Records the pace in a peer's ping, and returns the reply.
+    pub(crate) fn on_ping(&self, node: NodeId, body: &[u8], declines_leaders: bool) -> Bytes {
         let physical_us = self.inner.host.clock.hybrid().physical_us();
-        if !with_suspects {
+        let Some(Ping { pace }) = Ping::decode(body) else {
             return Pong { physical_us, ..Pong::default() }.encode();
-        }
+        };
+        self.update_state(node, |state| state.pace = pace.map(|pace| (Instant::now(), pace)));
         let suspects = self.silences().reported_by(self.own()).into_iter().collect();
         Pong { physical_us, suspects, declines_leaders }.encode()
     }

@@ -1,10 +1,41 @@
 //! The bodies of pings and their replies. Numbers are big-endian.
 
 use bytes::Bytes;
+use latitude_placement::slowness::Pace;
 use latitude_types::NodeId;
 
+/// The first byte of a ping. An older release only checks that the body is not empty.
+const WITH_SUSPECTS: u8 = 1;
 /// An optional byte after the suspects. An older release ignores it, because it is no whole id.
 const DECLINES: u8 = 1;
+
+/// A periodic ping.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Ping {
+    /// The sender's speed. It is pushed, because the polls of a starved node time out.
+    pub(super) pace: Option<Pace>,
+}
+
+impl Ping {
+    pub(super) fn encode(&self) -> Bytes {
+        let numbers = self
+            .pace
+            .iter()
+            .flat_map(|pace| [pace.sync_ms, pace.stalled_percent, pace.written_kib_per_second]);
+        std::iter::once(WITH_SUSPECTS).chain(numbers.flat_map(u32::to_be_bytes)).collect()
+    }
+
+    /// `None` for an empty body. A later release may append fields.
+    pub(super) fn decode(body: &[u8]) -> Option<Self> {
+        let (numbers, _) = body.get(1..)?.as_chunks::<4>();
+        let pace = numbers.first_chunk::<3>().map(|numbers| {
+            let [sync_ms, stalled_percent, written_kib_per_second] =
+                numbers.map(u32::from_be_bytes);
+            Pace { sync_ms, stalled_percent, written_kib_per_second }
+        });
+        Some(Self { pace })
+    }
+}
 
 /// The reply to a ping. A ping without a body gets only the clock.
 #[derive(Default, PartialEq, Eq, Debug)]
@@ -39,6 +70,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_ping_appends_its_pace_to_the_byte_of_earlier_releases() {
+        let bytes = [1, 0, 0, 1, 0, 0, 0, 0, 2, 0, 0, 0, 3, 9];
+        let pace = Pace { sync_ms: 256, stalled_percent: 2, written_kib_per_second: 3 };
+        assert_eq!(Ping { pace: None }.encode()[..], bytes[..1]);
+        assert_eq!(Ping { pace: Some(pace) }.encode()[..], bytes[..13]);
+        for len in 0..=bytes.len() {
+            let ping = Ping { pace: (len >= 13).then_some(pace) };
+            assert_eq!(Ping::decode(&bytes[..len]), (len > 0).then_some(ping));
+        }
+    }
+
+    #[test]
     fn a_pong_has_the_bytes_of_earlier_releases() {
         let bytes = [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 3, 0, 0, 1, 0, 1];
         let suspects = [NodeId(3), NodeId(256)];
@@ -52,5 +95,22 @@ mod tests {
             assert_eq!(Pong::decode(&bytes[..len]), Some(pong));
         }
         assert_eq!(Pong::decode(&bytes[..7]), None);
+    }
+}
+
+#[cfg(test)]
+mod fuzz {
+    use super::*;
+
+    #[test]
+    fn any_body_is_decoded_or_rejected() {
+        latitude_kit::fuzz::fuzz([vec![1u8; 17]], |body| {
+            let (Some(ping), Some(pong)) = (Ping::decode(body), Pong::decode(body)) else {
+                return false;
+            };
+            assert_eq!(Ping::decode(&ping.encode()), Some(ping));
+            assert_eq!(Pong::decode(&pong.encode()), Some(pong));
+            true
+        });
     }
 }

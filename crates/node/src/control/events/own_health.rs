@@ -40,6 +40,7 @@ fn problems(replicas: &Replicas) -> BTreeSet<String> {
     let conditions = [
         (host.is_disk_full(), "free disk space is below the minimum"),
         (cluster.peers.is_unsynced(), "the clock differs from those of most nodes"),
+        (cluster.slowness().is_some(), "the node is much slower than its peers"),
         (cluster.quarantine().is_some(), "the store is quarantined"),
         (has_damage, "replicas are quarantined"),
     ];

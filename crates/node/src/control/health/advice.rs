@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::v1::{ClusterHealth, NeededNode, Shedding};
 use latitude_types::RangeId;
 
@@ -68,7 +69,8 @@ fn problems(found: &Findings) -> Vec<String> {
         phrase(&found.with_old_directory, "has an old directory", "have old directories"),
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),
     ];
-    problems.into_iter().flatten().collect()
+    let slow = found.slow.iter().map(|(node, cause)| format!("{node} is slow: {cause}"));
+    slow.chain(problems.into_iter().flatten()).collect()
 }
 
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
@@ -121,6 +123,13 @@ fn advice(found: &Findings) -> Vec<String> {
     if !found.clock_unsynced.is_empty() {
         advice.push(format!("Check NTP on {}.", names(&found.clock_unsynced)));
     }
+    advice.extend(found.slow.iter().map(|(node, cause)| {
+        let suspects = match cause {
+            Slowness::Syncs(_) => "the disk",
+            Slowness::Starved(_) => "the CPU limit, swapping and the host",
+        };
+        format!("Check {suspects} of {node}. It transfers its leaders to faster voters.")
+    }));
     if !found.unstable.is_empty() {
         advice.push(
             "Compare the round trips below with --round-trip-max, and look for stalled disks or CPUs."

@@ -1,5 +1,6 @@
 //! Builds this node's health report.
 
+use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::peer::{
     DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, RunningReplica,
 };
@@ -23,6 +24,11 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         .other_nodes()
         .into_iter()
         .filter(|node| cluster.time_since_reply(*node) > cluster.liveness_timeout());
+    let (slow_sync_ms, stalled_percent) = match cluster.slowness() {
+        Some(Slowness::Syncs(ms)) => (ms, 0),
+        Some(Slowness::Starved(percent)) => (0, percent),
+        None => (0, 0),
+    };
     HealthReport {
         unreachable: unreachable.map(|node| node.0).collect(),
         store_damaged,
@@ -35,8 +41,19 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         snapshots: super::snapshots::outgoing(replicas, request),
         stopping: replicas.host.stopping.is_cancelled(),
         clock_unsynced: replicas.cluster.peers.is_unsynced(),
+        slow_sync_ms,
+        stalled_percent,
         directory_version: replicas.cluster.catalog.current().version(),
         replicas: running.iter().map(|handle| replica(&replicas.host, handle)).collect(),
+    }
+}
+
+/// Why the node of a report is slow, if it is.
+pub(super) fn slowness(report: &HealthReport) -> Option<Slowness> {
+    match (report.slow_sync_ms, report.stalled_percent) {
+        (0, 0) => None,
+        (ms, 0) => Some(Slowness::Syncs(ms)),
+        (_, percent) => Some(Slowness::Starved(percent)),
     }
 }
 

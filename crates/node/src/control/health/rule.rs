@@ -7,6 +7,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord, RegionReplicas};
+use latitude_placement::slowness::Slowness;
 use latitude_placement::{REPLICAS_DEFAULT, meta_replicas};
 use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica, ShedRequests};
 use latitude_rpc::pb::v1::SnapshotStatus;
@@ -48,6 +49,8 @@ pub(super) struct Findings {
     pub(super) disk_full: Vec<NodeId>,
     pub(super) stopping: Vec<NodeId>,
     pub(super) clock_unsynced: Vec<NodeId>,
+    /// Nodes that are much slower than their peers. Their replicas still count for quorums.
+    pub(super) slow: BTreeMap<NodeId, Slowness>,
     /// Nodes with running replicas that are behind, or do not acknowledge their leader, although its link works.
     pub(super) lagging: BTreeSet<NodeId>,
     pub(super) with_old_directory: Vec<NodeId>,
@@ -143,6 +146,7 @@ impl Survey {
             findings.reached_by.extend(self.witness_of(*node).map(|witness| (*node, witness)));
         }
         for (node, report) in &self.nodes {
+            findings.slow.extend(super::report::slowness(report).map(|cause| (*node, cause)));
             findings.awaited.extend(report.awaited_ranges.iter().copied().map(RangeId));
             findings.shedding.extend(report.shedding.iter().map(|shed| (*node, shed.clone())));
             let status = |snapshot| super::snapshots::status(*node, snapshot);
@@ -192,8 +196,8 @@ impl Survey {
         } else if !has_leader {
             findings.without_leader.push(range.id);
         }
-        let is_steady = running.values().map(|of| of.deposed).sum::<u32>() < DEPOSED_MAX;
-        if !is_steady {
+        let deposed: u32 = running.values().map(|replica| replica.deposed).sum();
+        if deposed >= DEPOSED_MAX {
             findings.unstable.push(range.id);
         }
         let is_complete =
@@ -216,6 +220,10 @@ impl Survey {
                         > set.len()
                 })
             };
+            // The leaderships that a slow node has lost are no reason to keep it running.
+            let slow_replica = running.get(node).filter(|_| findings.slow.contains_key(node));
+            let is_steady =
+                deposed - slow_replica.map_or(0, |replica| replica.deposed) < DEPOSED_MAX;
             let is_safe = configurations.iter().all(keeps_majority) && has_leader && is_steady;
             if !is_safe || findings.is_stale {
                 findings.needed.entry(*node).or_default().push(range.id);
@@ -234,7 +242,10 @@ impl Survey {
         // These faults also end a node's connections, and have their own findings.
         let should_connect = |node: &NodeId| {
             self.nodes.get(node).is_some_and(|report| {
-                report.quarantine.is_empty() && !report.stopping && !report.clock_unsynced
+                report.quarantine.is_empty()
+                    && !report.stopping
+                    && !report.clock_unsynced
+                    && report.stalled_percent == 0
             })
         };
         let reported = self.nodes.iter().flat_map(|(node, report)| {

@@ -105,6 +105,23 @@ fn after_any_fault_of_one_node_only_that_node_may_stop() {
 }
 
 #[test]
+fn a_slow_node_is_named_with_its_cause_and_may_stop() {
+    let disk = health(3, &[1, 2, 3], |all| node(all, 3).slow_sync_ms = 900);
+    assert_eq!(disk.problems, ["n3 is slow: its disk takes 900 ms for a sync"]);
+    assert!(disk.needed.is_empty() && disk.advice[0].starts_with("Check the disk of n3"));
+    let starved = health(3, &[1, 2, 3], |all| {
+        let report = node(all, 3);
+        (report.stalled_percent, report.unreachable) = (80, vec![1, 2]);
+        report.replicas[0].deposed = DEPOSED_MAX;
+    });
+    assert_eq!(
+        starved.problems,
+        ["n3 is slow: its process stalls for 80 % of the time", "r1 keeps losing its leader"]
+    );
+    assert_eq!(needed(&starved), [1, 2]);
+}
+
+#[test]
 fn no_node_may_stop_without_a_steady_leader_or_a_current_directory() {
     type Fault = fn(&mut Reports);
     let faults: [(&str, Fault); 4] = [
