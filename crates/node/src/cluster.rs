@@ -12,6 +12,7 @@ pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod leases;
 pub(crate) mod liveness;
+pub(crate) mod lost;
 mod pace;
 mod pauses;
 pub(crate) mod peers;
@@ -32,6 +33,7 @@ use self::catalog::Catalog;
 use self::identity::{Identity, Membership};
 use self::incarnations::Incarnations;
 use self::leases::Leases;
+use self::lost::PeerReports;
 use self::pauses::Pauses;
 use self::peers::Peers;
 use self::startup::StartupPhase;
@@ -55,6 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) quarantine_changed: Notify,
     /// The step that a starting node is in. `None`: it waits for `latitude init`.
     pub(crate) phase: watch::Sender<Option<StartupPhase>>,
+    peer_reports: Mutex<PeerReports>,
     membership: Arc<SetOnce<Membership>>,
     pauses: Pauses,
     pace: Mutex<Detector>,
@@ -77,6 +80,7 @@ impl Cluster {
             identity: Mutex::new(identity),
             quarantine_changed: Notify::new(),
             phase: watch::Sender::new(Some(StartupPhase::Opening)),
+            peer_reports: Mutex::default(),
             membership,
             pauses: Pauses::default(),
             pace: Mutex::default(),

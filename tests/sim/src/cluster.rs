@@ -284,6 +284,11 @@ impl ClientHost {
         self.client = (self.build)(self.random.random(), at);
     }
 
+    /// Another client, whose only seed is this node.
+    pub fn client_of(&self, node: u32) -> Client {
+        (self.build)(self.random.clone().random(), Some(node - 1))
+    }
+
     /// Sends one command unchanged to one node, without retries.
     pub async fn send(
         &self,

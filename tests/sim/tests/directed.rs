@@ -26,6 +26,7 @@ mod leaders;
 mod learners;
 mod leases;
 mod locks;
+mod lost_nodes;
 mod moves;
 mod near_cache;
 mod no_meta_quorum;

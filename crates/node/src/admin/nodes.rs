@@ -1,16 +1,17 @@
 //! Decommissions, recommissions and forgets nodes.
 
+use std::time::Duration;
+
 use latitude_directory::ChangeError;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::invalid;
-use crate::cluster::Cluster;
 use crate::cluster::liveness::version_unknown;
 use crate::cluster::status::node_status;
 use crate::control::Control;
-use crate::control::health::{self, has_damaged_store};
+use crate::control::health;
 use crate::kv::meta;
 
 /// Decommissions, recommissions or forgets a node. Idempotent.
@@ -27,7 +28,7 @@ pub(crate) async fn set_node(
         v1::NodeState::Unspecified => {
             return Err(invalid("the request specifies no node state".into()));
         }
-        v1::NodeState::Leaving if has_damaged_store(control, id) => {
+        v1::NodeState::Leaving if control.cluster.has_damaged_store(id) => {
             return Err(invalid(format!(
                 "{id} cannot be decommissioned, because its store is quarantined: run \
                  `latitude admin node forget {id}`"
@@ -36,13 +37,14 @@ pub(crate) async fn set_node(
         v1::NodeState::Leaving => record.leave(level),
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
-        v1::NodeState::Gone
-            if !has_damaged_store(control, id)
-                && is_still_reachable(&control.cluster, id).await =>
-        {
+        v1::NodeState::Gone if !turns_out_lost(control, id).await => {
+            let witness = control.cluster.witness_of(id).filter(|_| !control.cluster.is_live(id));
+            let link = witness.map_or_else(String::new, |witness| {
+                format!("{witness} still reaches it, so repair the link {own}-{id}, or ")
+            });
             return Err(invalid(format!(
-                "{id} is running, and only a lost node can be forgotten: run `latitude admin node decommission {id}` \
-                 to move its replicas away"
+                "{id} is running, and only a lost node can be forgotten: {link}run `latitude admin node decommission \
+                 {id}` to move its replicas away"
             )));
         }
         v1::NodeState::Gone => match health::range_that_needs(control, &directory, id) {
@@ -79,15 +81,22 @@ fn with_remedy(error: Error) -> Error {
     Error::new(Reason::NoQuorum, message)
 }
 
-/// Whether a node replies to a new ping: it may have stopped a moment ago. Waits while the node counts as
-/// live.
-async fn is_still_reachable(cluster: &Cluster, id: NodeId) -> bool {
-    let started = Instant::now();
-    while cluster.time_since_reply(id) > started.elapsed() {
+/// Whether a node is lost, by new reports. If it stopped a moment ago, this waits until all peers have noticed.
+async fn turns_out_lost(control: &Control, id: NodeId) -> bool {
+    let (cluster, started) = (&control.cluster, Instant::now());
+    let noticed_by = started + cluster.liveness_timeout() + cluster.peers.round_trip_max();
+    loop {
+        let is_last_poll = Instant::now() > noticed_by;
+        // A poll would wait for the node itself while that counts as live.
         if !cluster.is_live(id) {
+            health::poll_peers(&control.replicas).await;
+        }
+        if cluster.is_lost(id, Duration::ZERO) {
+            return true;
+        }
+        if is_last_poll || cluster.time_since_reply(id) <= started.elapsed() {
             return false;
         }
         sleep(cluster.ping_interval()).await;
     }
-    true
 }

@@ -37,7 +37,7 @@ pub(crate) async fn plan_moves(
     }
     // Ignore cooldowns: they only delay a move.
     cluster.ranges.values_mut().for_each(|range| range.in_cooldown = false);
-    let mut stuck = stuck_removals(&cluster, &directory);
+    let mut stuck = stuck_removals(control, &cluster, &directory);
     if let Some(old) = outdated_planner(&control.replicas, &directory) {
         for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
         {
@@ -84,17 +84,23 @@ fn outdated_planner(replicas: &Replicas, directory: &Directory) -> Option<NodeId
 
 /// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member
 /// must confirm that.
-fn stuck_removals(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
+fn stuck_removals(control: &Control, cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
     if plan::meta_lacks_quorum(cluster) {
         return Vec::new();
     }
     let is_down = |node: &Node| matches!(node.health, Health::Unreachable | Health::Dead);
     let mut stuck = Vec::new();
     for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
-        let why = format!(
-            "the old replica cannot be removed while {id} is down: restart it, or run `latitude admin node forget \
-             {id}` if it will not return"
-        );
+        let why = match control.cluster.witness_of(*id) {
+            Some(witness) => format!(
+                "the removal of the old replica may wait for {id}, which {witness} reaches but this node does not: \
+                 check the links of {id}"
+            ),
+            None => format!(
+                "the old replica cannot be removed while {id} is down: restart it, or run `latitude admin node forget \
+                 {id}` if it will not return"
+            ),
+        };
         let waiting = directory.replicas_on(*id).filter(|(_, record)| {
             !record.log_only && (node.is_leaving || !record.leaving().is_empty())
         });

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{Directory, RangeRecord};
+use latitude_directory::{Directory, REGIONS_LEVEL, RangeRecord};
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_rpc::pb::v1;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
@@ -158,7 +158,7 @@ async fn collect(
     let peers = &replicas.cluster.peers;
     let within = REPORT_TIMEOUT + 2 * peers.round_trip_max();
     let fetch = |node: NodeId| async move {
-        let report = if replicas.cluster.node() == Ok(node) {
+        let mut report = if replicas.cluster.node() == Ok(node) {
             report(replicas, request)
         } else if peers.state(node).reports_health {
             timeout(within, peers.health(node, request)).await.ok()?.ok()?
@@ -167,6 +167,10 @@ async fn collect(
         } else {
             return None;
         };
+        if peers.state(node).level < REGIONS_LEVEL {
+            // Such a release lists no unreachable nodes, so it would be a witness of every node.
+            report.reached.get_or_insert_default();
+        }
         Some((node, report))
     };
     let nodes = directory.nodes().map(|node| node.id);
@@ -175,15 +179,21 @@ async fn collect(
     join_all(requested).await.into_iter().flatten().collect()
 }
 
+/// Requests a report from each live peer, and records the reports as evidence about lost nodes.
+pub(crate) async fn poll_peers(replicas: &Replicas) -> BTreeMap<NodeId, HealthReport> {
+    let (cluster, requested) = (&replicas.cluster, Instant::now());
+    let (others, directory) = (cluster.other_nodes(), cluster.catalog.current());
+    let reports =
+        collect(replicas, &directory, HealthRequest::default(), |id| others.contains(&id)).await;
+    cluster.on_reports(requested, &reports);
+    reports
+}
+
 /// Polls the other nodes for damage, disk space, write limits and newer directories until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     loop {
         sleep(POLL_INTERVAL).await;
-        let (others, directory) =
-            (control.cluster.other_nodes(), control.cluster.catalog.current());
-        let request = HealthRequest::default();
-        let reports =
-            collect(&control.replicas, &directory, request, |id| others.contains(&id)).await;
+        let reports = poll_peers(&control.replicas).await;
         for (node, report) in &reports {
             control.cluster.peers.on_health_report(*node, report);
         }
@@ -211,16 +221,6 @@ pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaI
     replicas.collect()
 }
 
-/// Whether a node last reported that its whole store is permanently quarantined.
-pub(crate) fn has_damaged_store(control: &Control, node: NodeId) -> bool {
-    match control.cluster.node() == Ok(node) {
-        true => report(&control.replicas, HealthRequest::default()).store_damaged,
-        false => {
-            control.health_cache.polled.lock().get(&node).is_some_and(|report| report.store_damaged)
-        }
-    }
-}
-
 /// A range with a voter on `node` that has no quorum without that node.
 pub(crate) fn range_that_needs(
     control: &Control,
@@ -233,7 +233,7 @@ pub(crate) fn range_that_needs(
             voter.node != node
                 && !directory.is_gone(voter.node)
                 && control.cluster.is_live(voter.node)
-                && !has_damaged_store(control, voter.node)
+                && !control.cluster.has_damaged_store(voter.node)
                 && !damaged.contains(&(range.id, **voter))
         };
         range.voters.iter().any(|voter| voter.node == node)

@@ -135,7 +135,7 @@ async fn update_records(
 /// The node with another store that has taken an unreachable node's address. The old store is then lost.
 fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
     let lost_after = LOST_AFTER.min(cluster.host.settings.replace_after.get());
-    if cluster.is_live(node.id) || cluster.time_since_reply(node.id) < lost_after {
+    if cluster.is_live(node.id) || !cluster.is_lost(node.id, lost_after) {
         return None;
     }
     let takes_over = |other: &&NodeRecord| {

@@ -78,17 +78,18 @@ fn advice(found: &Findings) -> Vec<String> {
     let mut advice = Vec::new();
     let (unreachable, has_quorums) = (names(&found.unreachable), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
-    match found.unreachable.first() {
-        Some(first) if has_quorums => advice.push(format!(
+    match found.lost.first() {
+        _ if found.unreachable.is_empty() => {}
+        Some(lost) if has_quorums => advice.push(format!(
             "Start or reconnect {unreachable}. If a store is lost, start a node with an empty one and run \
-             `latitude admin node forget {first}`."
+             `latitude admin node forget {lost}`."
         )),
-        Some(_) => advice.push(format!(
+        None if has_quorums => advice.push(format!("Start or reconnect {unreachable}.")),
+        _ => advice.push(format!(
             "Start {unreachable} with the same store, or restore the network: a range without a quorum serves \
              no strict \
              requests and cannot be repaired."
         )),
-        None => {}
     }
     if let Some((silent, witness)) = found.reached_by.first_key_value() {
         advice.push(format!(

@@ -2,7 +2,8 @@
 
 use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::peer::{
-    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, RunningReplica,
+    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, ReachedNodes,
+    RunningReplica,
 };
 use latitude_types::{RangeId, ReplicaId};
 
@@ -29,7 +30,12 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         Some(Slowness::Starved(percent)) => (0, percent),
         None => (0, 0),
     };
+    let reached = cluster
+        .other_nodes()
+        .into_iter()
+        .filter(|node| cluster.is_live(*node) && !cluster.has_damaged_store(*node));
     HealthReport {
+        reached: Some(ReachedNodes { nodes: reached.map(|node| node.0).collect() }),
         unreachable: unreachable.map(|node| node.0).collect(),
         store_damaged,
         awaited_ranges: replicas.awaited_ranges.lock().iter().map(|range| range.0).collect(),

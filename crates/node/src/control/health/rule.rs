@@ -13,6 +13,8 @@ use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica, ShedReque
 use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
+use crate::cluster::lost::reaches;
+
 /// A range is unstable if its leaders were deposed this often in the last minute.
 const DEPOSED_MAX: u32 = 3;
 
@@ -38,6 +40,8 @@ pub(super) struct Findings {
     /// Other nodes have a newer directory, so some ranges and nodes may not have been evaluated.
     pub(super) is_stale: bool,
     pub(super) unreachable: Vec<NodeId>,
+    /// The unreachable nodes that no report shows as reached.
+    pub(super) lost: Vec<NodeId>,
     /// For each unreachable node about which the reports disagree, a node that still reaches it.
     pub(super) reached_by: BTreeMap<NodeId, NodeId>,
     /// Pairs of nodes that both replied, but of which one does not reach the other. The lower id is first.
@@ -144,6 +148,9 @@ impl Survey {
         };
         for node in &findings.unreachable {
             findings.reached_by.extend(self.witness_of(*node).map(|witness| (*node, witness)));
+            if !self.nodes.values().any(|report| reaches(report, *node)) {
+                findings.lost.push(*node);
+            }
         }
         for (node, report) in &self.nodes {
             findings.slow.extend(super::report::slowness(report).map(|cause| (*node, cause)));
@@ -234,7 +241,7 @@ impl Survey {
     /// A node that still reaches `silent`, although another has given up on it. Directly after a crash, none has.
     fn witness_of(&self, silent: NodeId) -> Option<NodeId> {
         let has_lost = |report: &HealthReport| report.unreachable.contains(&silent.0);
-        let (witness, _) = self.nodes.iter().find(|(_, report)| !has_lost(report))?;
+        let (witness, _) = self.nodes.iter().find(|(_, report)| reaches(report, silent))?;
         self.nodes.values().any(has_lost).then_some(*witness)
     }
 

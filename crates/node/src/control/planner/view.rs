@@ -11,7 +11,7 @@ use latitude_placement::{Desired, PerRegion, Policy, Replicas};
 use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::control::Control;
-use crate::control::health::{damaged_replicas, has_damaged_store};
+use crate::control::health::damaged_replicas;
 use crate::control::loads::Loads;
 use crate::control::loads::limits::{is_large, why_no_split_to_move};
 use crate::control::move_history::now_ms;
@@ -126,16 +126,11 @@ impl Moves {
 
 fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
     match control.cluster.is_live(node) {
-        // Its replicas never vote again, so there is nothing to wait for.
-        _ if has_damaged_store(control, node) => Health::Dead,
-        true if moves.replaced.contains(&node) => Health::Returned,
-        true => Health::Reachable,
-        false
-            if control.cluster.time_since_reply(node)
-                >= control.host.settings.replace_after.get() =>
-        {
+        _ if control.cluster.is_lost(node, control.host.settings.replace_after.get()) => {
             Health::Dead
         }
+        true if moves.replaced.contains(&node) => Health::Returned,
+        true => Health::Reachable,
         false => Health::Unreachable,
     }
 }

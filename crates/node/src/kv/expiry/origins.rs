@@ -45,7 +45,7 @@ impl Origins {
 fn is_replaced(kv: &Kv, range: RangeId, node: NodeId) -> bool {
     let directory = kv.cluster.catalog.current();
     directory.enabled_level() >= REGIONS_LEVEL
-        && kv.cluster.time_since_reply(node) >= kv.host.settings.replace_after.get()
+        && kv.cluster.is_lost(node, kv.host.settings.replace_after.get())
         && directory.range(range).is_some_and(|record| {
             record.voters.iter().chain(&record.learners).all(|replica| replica.node != node)
         })

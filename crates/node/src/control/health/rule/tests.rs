@@ -212,7 +212,10 @@ fn a_range_that_grows_from_one_voter_needs_that_voter_until_the_change_is_record
 
 #[test]
 fn forgetting_a_node_is_advised_only_while_it_can_work() {
-    let one_lost = health(3, &[1, 2, 3], |all| all.retain(|node, _| node.0 != 3));
+    let one_lost = health(3, &[1, 2, 3], |all| {
+        all.remove(&NodeId(3));
+        all.values_mut().for_each(|report| report.unreachable.push(3));
+    });
     assert!(one_lost.advice.concat().contains("`latitude admin node forget n3`"));
     let two_lost = health(3, &[1, 2, 3], |all| all.retain(|node, _| node.0 == 1));
     assert_eq!(two_lost.without_quorum, [1]);
@@ -236,6 +239,7 @@ fn the_end_of_a_broken_link_refers_to_a_node_that_reaches_both_ends() {
         });
         let advice = found.advice.concat();
         assert_eq!(["a link", "status at n3"].map(|text| advice.contains(text)), [refers; 2]);
+        assert_eq!(advice.contains("forget"), reporters == [1, 3], "{advice}");
     }
 }
 
