@@ -31,6 +31,7 @@ mod progress;
 mod queries;
 mod ranges;
 mod released;
+mod removed_stores;
 mod rolling;
 mod scans_under_faults;
 mod scrub;

@@ -286,8 +286,10 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
     let store = dir.path().join("store");
     let node = Single::start(&store, Single::free_address()?, &["--memory", "128MiB"])?;
     node.serves().await?;
-    // The next flush of RocksDB fails, while the journal still syncs.
-    fs::rename(store.join("db"), store.join("away"))?;
+    // The next flush of RocksDB fails, while the journal still syncs: directories take the names of its tables.
+    for number in 0..100 {
+        let _ = fs::create_dir(store.join(format!("db/{number:06}.sst")));
+    }
     let keyspace = node.client().keyspace("default").with_level(Level::Strict);
     let writer = tokio::spawn(async move {
         for key in 0..64 {
@@ -296,8 +298,9 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
     });
     let output = node.refused().await?;
     writer.abort();
-    let is_reason =
-        |line: &str| line.contains("error: the store has failed") && line.contains("No such file");
+    let is_reason = |line: &str| {
+        line.contains("error: the store has failed") && line.contains("Is a directory")
+    };
     ensure!(output.lines().any(is_reason), "{output}");
     dir.discard();
     Ok(())

@@ -159,7 +159,8 @@ impl Cluster {
 
     /// Why the whole store is quarantined, if it is: it may lack writes that it acknowledged.
     pub(crate) fn quarantine(&self) -> Option<String> {
-        let quarantine = self.identity.lock().quarantine.clone();
+        let quarantine =
+            self.host.store_removal().or_else(|| self.identity.lock().quarantine.clone());
         quarantine.or_else(|| self.incarnations.unconfirmed_reason().map(str::to_string))
     }
 }

@@ -24,6 +24,7 @@ pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod groups;
 pub(crate) mod health;
+mod last_copies;
 pub(crate) mod loads;
 pub(crate) mod members;
 pub(crate) mod move_history;

@@ -17,6 +17,7 @@ pub(crate) mod frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
+mod removal;
 pub(crate) mod settings;
 pub(crate) mod stages;
 pub(crate) mod syncs;
@@ -88,6 +89,7 @@ impl Host {
             host.tasks.fail(store_failure(&message));
         });
         disk::watch(self);
+        removal::watch(self);
         cpu::watch(self, cpu);
         self.tasks.spawn("write throttle", throttle::run(Arc::clone(self)));
     }

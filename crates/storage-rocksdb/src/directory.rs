@@ -15,7 +15,7 @@ use crate::marker::Marker;
 /// 1: RocksDB with its write-ahead log. 2: RocksDB and the journal. 3: the journal may have packed values.
 pub const FORMAT: u32 = 3;
 
-const IDENTITY: &str = "LATITUDE";
+pub(crate) const IDENTITY: &str = "LATITUDE";
 /// The temporary name of the identity file. A crash may leave it behind.
 const IDENTITY_NEW: &str = "LATITUDE.new";
 const FIRST_LINE: &str = "Latitude store";

@@ -21,6 +21,7 @@ use crate::directory::Directory;
 use crate::marker::{Marker, Trail};
 use crate::options::is_transient;
 use crate::pool::Pool;
+use crate::removal::{Removal, start_opening_tables};
 use crate::scrub::Scrub;
 use crate::staging::StagingArea;
 use crate::store::Store;
@@ -52,6 +53,7 @@ pub struct RocksEngine {
     /// The sequence number of the last write that recovery found.
     recovered: u64,
     damage: Option<Damage>,
+    removal: Arc<Removal>,
     was_migrated: bool,
     wait: Wait,
     /// The last field, so that the threads end before the directory is unlocked.
@@ -124,6 +126,7 @@ impl RocksEngine {
         let compactor = Arc::new(Compactor::new(Arc::clone(&store), options));
         let mut tickers = vec![Collector::new(Arc::clone(&store), options.clone()).start()?];
         tickers.extend(compactor.start()?);
+        tickers.push(start_opening_tables(Arc::clone(&store))?);
         Ok(Self {
             foreground: Pool::new("storage-read", options.read_threads),
             background: Pool::new("storage-work", BACKGROUND_THREADS),
@@ -136,10 +139,16 @@ impl RocksEngine {
             compactor,
             recovered,
             damage,
+            removal: Arc::new(Removal::new(&store)?),
             was_migrated,
             wait: |write| write(),
             store,
         })
+    }
+
+    fn get_in(&self, column: Column, key: &[u8], tier: Tier) -> Result<Option<Bytes>> {
+        let in_memory = self.removal.layers().and_then(|layers| layers.get(column, key));
+        in_memory.map_or_else(|| self.store.get(column, key, tier, self.wait), Ok)
     }
 
     fn column(&self, column: Column) -> &ColumnFamily {
@@ -164,30 +173,41 @@ impl RocksEngine {
 impl Drop for RocksEngine {
     fn drop(&mut self) {
         self.store.is_closing.store(true, Ordering::Relaxed);
+        if self.removal().is_some() {
+            // Closing RocksDB writes and deletes files at its path, where another store may be.
+            std::mem::forget(Arc::clone(&self.store));
+        }
     }
 }
 
 impl View for RocksEngine {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
-        self.store.get(column, key, Tier::Disk, self.wait)
+        self.get_in(column, key, Tier::Disk)
     }
 
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
-        self.store.scan(column, scan)
+        match self.removal.layers() {
+            Some(layers) => layers.scan(column, scan.clone(), self.store.scan(column, scan)),
+            None => self.store.scan(column, scan),
+        }
     }
 }
 
 impl Engine for RocksEngine {
     fn write(&self, batch: Batch) -> Result<()> {
-        match batch.is_empty() {
+        let written = match batch.is_empty() {
             true => self.store.status.check(),
             false => self.store.write(&batch, self.wait),
-        }
+        };
+        written.or_else(|error| self.removal.absorb(batch, error))
     }
 
     fn sync(&self) -> Result<()> {
         let trail = self.trail.lock();
-        let sequence = self.store.sync()?;
+        let sequence = match self.store.sync() {
+            Err(_) if self.removal.is_proven() => return Ok(()),
+            synced => synced?,
+        };
         self.store.status.synced.fetch_max(sequence, Ordering::Release);
         // If this fails, the marker's slots still have the sequence number of a second ago.
         let _ = trail.record(sequence);
@@ -199,11 +219,14 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot_in(&self, tier: Tier) -> Box<dyn View + '_> {
-        Box::new(self.store.snapshot(tier, self.wait))
+        match self.removal.layers() {
+            Some(layers) => Box::new(layers.over(self.store.snapshot(tier, self.wait))),
+            None => Box::new(self.store.snapshot(tier, self.wait)),
+        }
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
-        self.store.get(column, key, Tier::Cache, self.wait)
+        self.get_in(column, key, Tier::Cache)
     }
 
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>> {
@@ -234,6 +257,9 @@ impl Engine for RocksEngine {
     }
 
     fn reclaim(&self, column: Column, span: Span) {
+        if self.removal().is_some() {
+            return;
+        }
         self.block(&mut || drop(reclaim::start(Arc::clone(&self.store), column, span.clone())));
     }
 
@@ -253,8 +279,17 @@ impl Engine for RocksEngine {
         self.damage.as_ref()
     }
 
+    fn check_files(&self) -> Result<()> {
+        self.removal.check(&self.store, self.wait)
+    }
+
+    fn removal(&self) -> Option<&str> {
+        self.removal.evidence()
+    }
+
     fn durable(&self) -> u64 {
-        self.recovered.max(self.store.status.synced.load(Ordering::Acquire))
+        let synced = self.recovered.max(self.store.status.synced.load(Ordering::Acquire));
+        self.removal.count_beyond_files().unwrap_or(synced)
     }
 
     fn created_at(&self) -> Option<u64> {
@@ -298,6 +333,10 @@ impl Engine for RocksEngine {
     }
 
     fn backlog(&self) -> Backlog {
+        if self.removal().is_some() {
+            // Its backlog never shrinks, and would throttle the writes of other nodes.
+            return Backlog::default();
+        }
         Backlog {
             debt_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             first_level_bytes: self.options.first_level_bytes(),
@@ -309,11 +348,14 @@ impl Engine for RocksEngine {
     }
 
     fn scrub(&self, step: &Step<'_>) -> Report {
+        if self.removal.is_proven() {
+            return Report::default();
+        }
         self.scrub.lock().step(&self.store, step)
     }
 
     fn on_failure(&self, report: OnFailure) {
-        self.store.status.on_failure(report);
+        self.store.status.on_failure(self.removal.unless_removed(report));
     }
 
     fn spawn(&self, lane: Lane, job: Job) {

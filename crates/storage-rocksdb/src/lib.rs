@@ -48,6 +48,7 @@ mod pool;
 mod priority;
 mod reclaim;
 mod recovery;
+mod removal;
 mod salvage;
 mod scrub;
 mod staging;

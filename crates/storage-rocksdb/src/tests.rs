@@ -11,6 +11,7 @@ mod mirror;
 mod packing;
 #[cfg(target_os = "linux")]
 mod power;
+mod removal;
 mod replacement;
 mod salvage;
 mod scrub;

@@ -131,6 +131,20 @@ pub trait Engine: View + 'static {
     /// its decision about the damage in a batch before that sync.
     fn damage(&self) -> Option<&Damage>;
 
+    /// Checks whether the store's files were deleted or replaced, and sets [`Engine::removal`] if so. Call it about
+    /// once a second. An error proves nothing.
+    fn check_files(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The evidence that the store's files were deleted or replaced since it was opened. Cheap, and never cleared.
+    ///
+    /// HAZARD: from then on, `write` and `sync` succeed although nothing is durable, so that the rows stay readable.
+    /// Check this after a sync, before acknowledging its writes.
+    fn removal(&self) -> Option<&str> {
+        None
+    }
+
     /// The number of durable writes, as the engine counts them. It never decreases, even across restarts: a
     /// store that reports a lower number than before has lost writes, or is an older copy.
     fn durable(&self) -> u64;

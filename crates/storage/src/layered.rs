@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,10 +11,16 @@ use crate::{Batch, Column, Result, Rows, Scan, View, Write};
 /// A view, as it would be after some batches.
 pub struct Layered<V> {
     below: V,
-    columns: [Layer; Column::ALL.len()],
+    layers: Layers,
 }
 
-#[derive(Default)]
+/// The effect of some batches. A clone is cheap, and later writes do not change it.
+#[derive(Clone, Default)]
+pub struct Layers {
+    columns: [Arc<Layer>; Column::ALL.len()],
+}
+
+#[derive(Clone, Default)]
 struct Layer {
     /// `None` is a deleted row.
     rows: BTreeMap<Bytes, Option<Bytes>>,
@@ -34,6 +41,22 @@ impl Layer {
         self.deleted.insert(start, end);
     }
 
+    /// Returns the next written row of a scan, and narrows the scan to the keys after it.
+    fn next_row(&self, rest: &mut Scan) -> Option<(Bytes, Bytes)> {
+        if rest.is_empty() {
+            return None;
+        }
+        let end = rest.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let written = self.rows.range::<[u8], _>((Bound::Included(&rest.start[..]), end));
+        let mut written = written.filter_map(|(key, row)| Some((key.clone(), row.clone()?)));
+        let (key, row) = if rest.reverse { written.next_back() } else { written.next() }?;
+        match rest.reverse {
+            true => rest.end = Some(key.to_vec()),
+            false => rest.start = [&key[..], &[0]].concat(),
+        }
+        Some((key, row))
+    }
+
     fn hides(&self, key: &[u8]) -> bool {
         let mut before = self.deleted.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         self.rows.contains_key(key) || before.next_back().is_some_and(|(_, end)| key < &end[..])
@@ -43,7 +66,7 @@ impl Layer {
 impl<V: View> Layered<V> {
     /// Starts without batches.
     pub fn new(below: V) -> Self {
-        Self { below, columns: Default::default() }
+        Layers::default().over(below)
     }
 
     /// The view without the batches.
@@ -53,45 +76,61 @@ impl<V: View> Layered<V> {
 
     /// Adds a batch.
     pub fn write(&mut self, batch: Batch) {
-        for write in batch {
-            match write {
-                Write::Put { column, key, value } => {
-                    self.columns[column as usize].rows.insert(key, Some(value));
-                }
-                Write::Delete { column, key } => {
-                    self.columns[column as usize].rows.insert(key, None);
-                }
-                Write::DeleteRange { column, start, end } => {
-                    self.columns[column as usize].delete_range(start, end);
-                }
-            }
-        }
+        self.layers.write(batch);
     }
 }
 
 impl<V: View> View for Layered<V> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
-        let layer = &self.columns[column as usize];
-        match layer.hides(key) {
-            true => Ok(layer.rows.get(key).cloned().flatten()),
-            false => self.below.get(column, key),
-        }
+        self.layers.get(column, key).map_or_else(|| self.below.get(column, key), Ok)
     }
 
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
-        if scan.is_empty() {
-            return Box::new(std::iter::empty());
+        self.layers.scan(column, scan.clone(), self.below.scan(column, scan))
+    }
+}
+
+impl Layers {
+    /// Puts the batches on top of a view.
+    pub fn over<V>(self, below: V) -> Layered<V> {
+        Layered { below, layers: self }
+    }
+
+    /// Adds a batch.
+    pub fn write(&mut self, batch: Batch) {
+        for write in batch {
+            match write {
+                Write::Put { column, key, value } => {
+                    self.layer_mut(column).rows.insert(key, Some(value));
+                }
+                Write::Delete { column, key } => {
+                    self.layer_mut(column).rows.insert(key, None);
+                }
+                Write::DeleteRange { column, start, end } => {
+                    self.layer_mut(column).delete_range(start, end);
+                }
+            }
         }
-        let (layer, reverse) = (&self.columns[column as usize], scan.reverse);
-        let end = scan.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let written = layer.rows.range::<[u8], _>((Bound::Included(&scan.start[..]), end));
-        let mut written = written.filter_map(|(key, row)| Some((key.clone(), row.clone()?)));
-        let mut written =
-            std::iter::from_fn(move || if reverse { written.next_back() } else { written.next() })
-                .peekable();
+    }
+
+    fn layer_mut(&mut self, column: Column) -> &mut Layer {
+        Arc::make_mut(&mut self.columns[column as usize])
+    }
+
+    /// The result of a get. `None`: no batch has written or deleted the key.
+    pub fn get(&self, column: Column, key: &[u8]) -> Option<Option<Bytes>> {
+        let layer = &self.columns[column as usize];
+        layer.hides(key).then(|| layer.rows.get(key).cloned().flatten())
+    }
+
+    /// Merges the batches into the rows that the same scan returns `below`.
+    pub fn scan<'a>(&self, column: Column, mut scan: Scan, below: Rows<'a>) -> Rows<'a> {
+        let (layer, reverse) = (Arc::clone(&self.columns[column as usize]), scan.reverse);
+        let scanned = Arc::clone(&layer);
+        let mut written = std::iter::from_fn(move || scanned.next_row(&mut scan)).peekable();
         let is_shown =
             move |row: &Result<(Bytes, Bytes)>| !row.as_ref().is_ok_and(|row| layer.hides(&row.0));
-        let mut below = self.below.scan(column, scan).filter(is_shown).peekable();
+        let mut below = below.filter(is_shown).peekable();
         let mut has_failed = false;
         Box::new(std::iter::from_fn(move || {
             let is_written_first = match (written.peek(), below.peek()) {

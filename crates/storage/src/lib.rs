@@ -43,6 +43,6 @@ pub use engine::{
     Damage, Done, Engine, Job, Lane, OnFailure, Rows, Scan, SetName, Staging, Tier, Usage, View,
 };
 pub use error::{Error, Kind, Result};
-pub use layered::Layered;
+pub use layered::{Layered, Layers};
 pub use midpoint::{middle_key, shortest_bound};
 pub use offload::offload;

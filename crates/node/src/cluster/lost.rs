@@ -83,7 +83,7 @@ impl Cluster {
     /// Whether a node's whole store is permanently quarantined.
     pub(crate) fn has_damaged_store(&self, node: NodeId) -> bool {
         match self.node() == Ok(node) {
-            true => self.identity.lock().quarantine.is_some(),
+            true => self.host.is_store_removed() || self.identity.lock().quarantine.is_some(),
             false => {
                 self.peer_reports.lock().fresh(node).is_some_and(|report| report.store_damaged)
             }

@@ -331,3 +331,6 @@ impl Peers {
 
 /// The prefix of the failure for a message whose sender's clock is too far ahead. Peers parse it.
 pub(crate) const CLOCK_REFUSED: &str = "clock refused: ";
+
+/// The failure of a message that a node with a removed store must neither send nor acknowledge.
+pub(crate) const STORE_REMOVED: &str = "the node's store was deleted or replaced";

@@ -193,7 +193,11 @@ pub(crate) async fn poll_peers(replicas: &Replicas) -> BTreeMap<NodeId, HealthRe
 pub(crate) async fn run(control: Arc<Control>) {
     loop {
         sleep(POLL_INTERVAL).await;
+        let was_removed = control.host.is_store_removed();
         let reports = poll_peers(&control.replicas).await;
+        if was_removed {
+            super::last_copies::close_others(&control.replicas, &reports).await;
+        }
         for (node, report) in &reports {
             control.cluster.peers.on_health_report(*node, report);
         }

@@ -52,6 +52,10 @@ pub(crate) async fn run(kv: Arc<Kv>) {
 
 async fn reconcile(kv: &Kv) -> Result<(), String> {
     let Ok(node) = kv.cluster.node() else { return Ok(()) };
+    if kv.host.is_store_removed() {
+        // Its last copies must stay open. The health poll closes the other replicas.
+        return Ok(());
+    }
     if kv.cluster.identity.lock().quarantine.is_some() {
         // The quarantine may have begun while replicas were open.
         for handle in kv.replicas.all() {

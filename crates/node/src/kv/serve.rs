@@ -57,6 +57,7 @@ pub(crate) async fn serve(
     stages::set_range(handle.id());
     let is_write = request.operation.is_write();
     if is_write {
+        kv.host.require_store(Outcome::NotApplied)?;
         kv.host.maybe_drop_reply(handle.id())?;
     }
     let serving = Serving { kv, handle, request, started };
@@ -78,6 +79,7 @@ pub(crate) async fn serve(
         prefer_no_quorum(&kv.cluster, handle, error)
     })?;
     if is_write {
+        kv.host.require_store(Outcome::Unknown)?;
         kv.host.maybe_drop_reply(handle.id())?;
     }
     // An answer that lived across two waits here would get its own space in the future of every command.

@@ -39,5 +39,7 @@ pub(crate) fn update_liveness(replicas: &Replicas) {
     let cluster = &replicas.cluster;
     let live = cluster.other_nodes().into_iter();
     let live = live.filter(|node| cluster.is_reachable(*node) && !cluster.cannot_connect(*node));
+    // A leader with a damaged store cannot wake its followers.
+    let live = live.filter(|node| !cluster.has_damaged_store(*node));
     replicas.registry.set_live(live.map(|node| (node, cluster.peers.state(node).starts)).collect());
 }

@@ -86,10 +86,15 @@ impl Replica {
     }
 }
 
-/// Waits until the group fails. Corrupt data quarantines the replica, and any other failure stops the node.
+/// Waits until the group fails. Corrupt data or a removed store quarantines the replica, and any other failure
+/// stops the node.
 async fn handle_failure(replicas: Arc<Replicas>, group: Group) {
     let reason = group.failed().await;
-    if quarantine::is_corruption(&reason) {
+    if !replicas.host.is_store_removed() {
+        // The installation of a snapshot may fail before the periodic check, which also reports errors.
+        let _ = replicas.host.engine.check_files();
+    }
+    if quarantine::is_corruption(&reason) || replicas.host.is_store_removed() {
         return quarantine::quarantine_failed(replicas, group.range(), &reason).await;
     }
     // A replica that cannot apply or store an entry would diverge from the others.

@@ -25,7 +25,7 @@ type Bounds = BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>;
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
     /// Set by the first sync that writes to the segment.
-    pub(super) file: OnceLock<File>,
+    pub(crate) file: OnceLock<File>,
     keys: Mutex<BTreeMap<Column, Bounds>>,
 }
 

@@ -75,8 +75,8 @@ fn nothing_is_flushed_after_the_journal_failed() {
             true => assert!(database::flush(&engine.store.db).is_err()),
             false => assert_eq!(engine.sync().unwrap_err().kind, Kind::Full),
         }
-        fs::remove_file(next).unwrap();
         assert_eq!(engine.sync().unwrap_err().kind, Kind::Fatal);
+        fs::remove_file(next).unwrap();
         drop(engine);
         let found = open(directory.path());
         assert_eq!(keys(&found), KEYS[..7]);

@@ -120,7 +120,10 @@ fn a_background_error_is_reported_with_the_next_write() {
     };
     watch();
     files::put(&engine, "a");
-    fs::rename(directory.path().join("db"), directory.path().join("away")).unwrap();
+    // Directories take the names of the next tables.
+    for number in 0..100 {
+        let _ = fs::create_dir(directory.path().join(format!("db/{number:06}.sst")));
+    }
     assert!(crate::database::flush(&engine.store.db).is_err());
 
     let mut batch = latitude_storage::Batch::new();

@@ -29,7 +29,7 @@ use crate::api::gateway::Gateway;
 use crate::auth::{Auth, limiter};
 use crate::cluster::incarnations;
 use crate::cluster::peers::{
-    CLOCK_REFUSED, Compressor, Decompressor, PART_LEN_MIN, REPORT_INTERVAL,
+    CLOCK_REFUSED, Compressor, Decompressor, PART_LEN_MIN, REPORT_INTERVAL, STORE_REMOVED,
 };
 use crate::control::{Control, health, loads, members};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
@@ -278,10 +278,15 @@ impl Peer {
     }
 
     fn raft(&self, call: Call, body: &Bytes) -> Reply {
+        let host = Arc::clone(&self.control.host);
+        if host.is_store_removed() {
+            return Reply::Ready(call.failure(STORE_REMOVED));
+        }
         match self.control.replicas.registry.dispatch(self.id, call.range, call.generation, body) {
             Ok(handled) => Reply::InOrder(
                 handled
                     .map(move |result| match result {
+                        Ok(_) if host.is_store_removed() => call.failure(STORE_REMOVED),
                         Ok(body) => call.success(body),
                         Err(error) => call.failure(error),
                     })

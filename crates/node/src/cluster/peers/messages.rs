@@ -10,9 +10,9 @@ use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::Peers;
 use super::link::Lane;
 use super::ping::{Ping, Pong};
+use super::{Peers, STORE_REMOVED};
 use crate::host::frames::gather::NEAR;
 
 impl Peers {
@@ -77,6 +77,10 @@ impl Peers {
         via: NodeId,
         pull: &pb::Pull,
     ) -> BoxFuture<'static, Result<pb::Stretch, TransportError>> {
+        // A pull acknowledges the earlier stretches.
+        if self.inner.host.is_store_removed() {
+            return futures::future::err(TransportError(STORE_REMOVED.into())).boxed();
+        }
         let to = ReplicaId { node: via, ..ReplicaId::default() };
         let body = pull.encode_to_vec().into();
         let reply = self.queue(pb::MessageKind::Pull, to, RangeId(0), Class::Stream, body);
@@ -207,6 +211,10 @@ impl Transport for Peers {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        // A leader or candidate counts its own store toward the quorum.
+        if self.inner.host.is_store_removed() {
+            return futures::future::err(TransportError(STORE_REMOVED.into())).boxed();
+        }
         self.queue(pb::MessageKind::Unspecified, to, range, class, body)
     }
 

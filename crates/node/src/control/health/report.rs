@@ -19,7 +19,8 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         range_id: range.0,
         generation: replica.generation.0,
     });
-    let store_damaged = replicas.cluster.identity.lock().quarantine.is_some();
+    let store_damaged =
+        replicas.cluster.node().is_ok_and(|own| replicas.cluster.has_damaged_store(own));
     let cluster = &replicas.cluster;
     let unreachable = cluster
         .other_nodes()

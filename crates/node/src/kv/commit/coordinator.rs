@@ -51,6 +51,7 @@ impl Kv {
         commit: Commit,
         started: Instant,
     ) -> Result<v1::Reply, Error> {
+        self.host.require_store(NotApplied)?;
         let give_up = give_up_at(&self.cluster, commit.request.deadline, started);
         let range = router::check_coordinator(self, commit.first_keyspace(), &commit.request)?;
         if let Some(session) = &commit.request.session {
@@ -80,6 +81,7 @@ impl Kv {
                 return Err(Error::unknown(Reason::DeadlineExceeded, message));
             }
         };
+        self.host.require_store(Unknown)?;
         self.host.maybe_drop_reply(range)?;
         Ok(reply)
     }

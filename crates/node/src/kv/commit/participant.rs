@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use latitude_range::{Extension, Op, Operation, Step, Vote, WriteResult};
 use latitude_types::{
-    EXACT_RANGES_MAX, Error, KeySpan, OperationKind, OriginTimestamps, Timestamp,
+    EXACT_RANGES_MAX, Error, KeySpan, OperationKind, OriginTimestamps, Outcome, Timestamp,
 };
 
 use super::message::{Call, Voted};
@@ -51,11 +51,17 @@ impl Serving<'_> {
         if applies_writes {
             voted.durable_on = self.wait_for_acks(|| handle.group.durable_on(at)).await?;
         }
+        // A single node still settles its open transactions, or their locks would block an export. It withholds
+        // only the reply to the client.
+        if self.kv.host.is_store_removed() && !self.kv.cluster.other_nodes().is_empty() {
+            self.kv.host.require_store(Outcome::Unknown)?;
+        }
         Ok(voted)
     }
 
     /// Proposes a step with conditions and writes.
     async fn vote(&self, mut operation: Operation, call: &Call) -> Result<Written, Error> {
+        self.kv.host.require_store(Outcome::NotApplied)?;
         let write = self.accept_write(OperationKind::Log).await?;
         check_unanswered(write.id)?;
         (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());

@@ -5,6 +5,7 @@ use latitude_consensus::{AppliedWrite, AwaitedWrite};
 use latitude_consistency::Route;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
+use latitude_types::Outcome;
 
 use crate::kv::serve::Serving;
 use crate::replica::proposer::Written;
@@ -24,6 +25,7 @@ impl<'a> Serving<'a> {
 
     async fn reply_when_applied(self, awaited: AwaitedWrite) -> Option<v1::Reply> {
         let AppliedWrite { operation, reply, at, commit_ts } = awaited.applied().await?;
+        self.kv.host.require_store(Outcome::Unknown).ok()?;
         // Without an offer, the leader has committed the entry, so its reply is in flight.
         let durable_on = self.handle.group.completed_quorum(at)?;
         let written = Written { reply, at, commit_ts, times: None };
