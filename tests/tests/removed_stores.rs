@@ -79,6 +79,17 @@ async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result
     ensure!(cli.ok("export --keyspace only").await? == rows);
     ensure!(node.terminate(TIMEOUT).await?.success());
 
+    // An empty store at the same address must not make the cluster forget the node with the only replica.
+    node.start().await?;
+    eventually("the planner keeps the old node", async || {
+        ensure!(
+            nodes.iter().any(|node| node.log_tail(100).contains("no quorum without the old store"))
+        );
+        Ok(())
+    })
+    .await?;
+    node.kill9().await?;
+    fs::remove_dir_all(node.store())?;
     fs::rename(&away, node.store())?;
     node.start().await?;
     eventually("the moved store serves again", async || cli.ok("put k 2 --keyspace only").await)

@@ -25,6 +25,7 @@ use self::departures::Departures;
 use self::view::cluster;
 use super::Control;
 use crate::cluster::Cluster;
+use crate::control::health::range_that_needs;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, MoveCause};
 use crate::host::Host;
@@ -54,7 +55,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             continue;
         }
         let directory = control.cluster.catalog.current();
-        if let Err(error) = update_records(&control.kv, &directory, &mut departures).await {
+        if let Err(error) = update_records(&control, &directory, &mut departures).await {
             tracing::debug!(%error, "cannot update the node records");
             continue;
         }
@@ -102,10 +103,11 @@ fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
 
 /// Updates the meta range: the cluster's feature level, finished moves, and nodes that have left.
 async fn update_records(
-    kv: &Kv,
+    control: &Control,
     directory: &Directory,
     departures: &mut Departures,
 ) -> Result<(), Error> {
+    let kv = &*control.kv;
     let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
     if level.min(LEVEL) > directory.level() {
         meta::put(kv, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
@@ -119,6 +121,11 @@ async fn update_records(
                 _ => None,
             }
         } else if let Some(other) = replaced_by(&kv.cluster, directory, node) {
+            // The old store may only be unmounted, and a forgotten node can never bring the range back.
+            if let Some(range) = range_that_needs(control, directory, node.id) {
+                tracing::warn!(node = %node.id, by = %other, %range, "another store has taken a node's address, but a range has no quorum without the old store: put it back, or drop or recover the range");
+                continue;
+            }
             tracing::warn!(node = %node.id, by = %other, "forgetting a lost node: a node with another store has taken its address");
             node.forget(level).ok()
         } else {
