@@ -9,6 +9,9 @@ use rocksdb::{
 const MIB: usize = 1 << 20;
 /// The size of a table's blocks before compression. Smaller blocks need a larger index, and more CPU in compactions.
 const BLOCK_BYTES: usize = 16 << 10;
+/// The format of new tables: that of the release 2ac5bc2b. A later RocksDB may default to a newer one, which would look
+/// like corruption after a rollback.
+const TABLE_FORMAT: i32 = 7;
 
 /// The compression of the last level, which holds most rows. The levels above it are rewritten soon, and use LZ4.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -193,6 +196,7 @@ impl Options {
 /// The options of a table without a filter.
 fn table_options(cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT);
     table.set_block_cache(cache);
     table.set_block_size(BLOCK_BYTES);
     // Indexes and filters count as cache, so that one limit covers all.

@@ -86,3 +86,13 @@ fn the_compression_can_change_at_each_start() {
     });
     assert!(zstd < lz4 * 9 / 10, "{zstd}, {lz4}");
 }
+
+#[test]
+fn tables_have_the_format_that_the_last_release_reads() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path(), Compression::Lz4);
+    super::space::fill(&engine, 0..1, 8);
+    let table = std::fs::read(super::scrub::largest_table(&engine)).unwrap();
+    // A table ends with its format and a magic number.
+    assert_eq!(table[table.len() - 12..][..4], 7u32.to_le_bytes());
+}
