@@ -33,6 +33,7 @@ pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod recovery;
 pub(crate) mod split;
+pub(crate) mod table_removal;
 pub(crate) mod upgrade;
 
 use std::collections::BTreeMap;

@@ -39,12 +39,14 @@ mod replica;
 mod streams;
 
 pub use admin::salvage::{Salvage, SalvagedKeyspace};
+pub use api::service::standby::Standby;
 pub use cluster::peers::Decompressor;
+pub use control::table_removal::TableRemoval;
 pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
 pub use host::ports::{Console, CpuMeter, Ports, Process, Secrets, StallMeter};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::{Cpu, Thresholds};
 pub use node::{Node, StartError};
-pub use replica::lost_rows::{can_rebuild, disable_replicas, has_disabled_replicas};
+pub use replica::lost_rows::{disable_replicas, disabled_ranges};
 pub use streams::LocalWatermarks;

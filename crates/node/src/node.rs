@@ -211,6 +211,19 @@ impl Node {
         admin::status::warnings(&self.services.auth)
     }
 
+    /// The damage that reads and the scrub have found. A text names the table if the store did.
+    pub fn damage_reports(&self) -> Vec<String> {
+        let replicas = &self.services.replicas;
+        let mut reports: Vec<_> = replicas.quarantined.lock().values().cloned().collect();
+        reports.extend(replicas.scrub.lock().damaged.keys().cloned());
+        reports
+    }
+
+    /// Sets the copies of the store that the status names. Each description starts with a path.
+    pub fn set_store_copies(&self, copies: Vec<String>) {
+        *self.services.replicas.store_copies.lock() = copies;
+    }
+
     /// The node's current watermarks of local writes. `None` until it has joined a cluster.
     pub fn local_marks(&self) -> Option<LocalWatermarks> {
         let mut marks = self.services.control.get().ok()?.streams.watermarks();

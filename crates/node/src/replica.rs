@@ -55,6 +55,8 @@ pub(crate) struct Replicas {
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
     /// The ranges that the stuck transactions in these replicas wait for.
     pub(crate) awaited_ranges: Mutex<BTreeSet<RangeId>>,
+    /// A description of each copy of the store that the removal of a damaged table has left.
+    pub(crate) store_copies: Mutex<Vec<String>>,
     /// The last report of the store's scrub.
     pub(crate) scrub: Mutex<Report>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
@@ -82,6 +84,7 @@ impl Replicas {
             shared,
             quarantined: Mutex::default(),
             awaited_ranges: Mutex::default(),
+            store_copies: Mutex::default(),
             scrub: Mutex::default(),
             reconcile: Notify::new(),
             changes: Changes::default(),

@@ -29,3 +29,7 @@ pub use directory::unnamed_keyspace;
 pub use plan::{Loss, MetaLoss, Plan, Preview, Restart, Source, StorePlan};
 pub use planner::{Refusal, Request, SavedKeyspace, plan};
 pub use survey::{EntryId, Members, Replica, Survey};
+
+/// The words between a node and a path in a warning of the status. The preview of a plan repeats these warnings, because
+/// the copy may have rows that no survivor has.
+pub const STORE_COPY: &str = "keeps a copy of its damaged store in";

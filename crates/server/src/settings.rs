@@ -48,6 +48,8 @@ pub(crate) struct StartOptions {
     pub(crate) adversary: bool,
     /// The flag `--recover`.
     pub(crate) recover: bool,
+    /// The flag `--remove-damaged-table`. A store never reuses a table's name, so the flag takes effect once.
+    pub(crate) removable_tables: Vec<String>,
     /// For tests: added to the physical clock, in milliseconds.
     pub(crate) clock_skew_ms: i64,
     /// The names of the settings that a flag, a variable or the file has set.
@@ -96,6 +98,7 @@ pub(crate) fn load(
         keeps_region,
         adversary: flags.adversary,
         recover: flags.recover,
+        removable_tables: flags.remove_damaged_table,
         clock_skew_ms: flags.clock_skew_ms.unwrap_or(0),
         explicit,
         warnings,

@@ -17,7 +17,6 @@ use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, SnapshotSettings, Step};
 use latitude_node::adapters::{FlushThread, StallThread, SystemClock, SystemSecrets};
 use latitude_node::{Limits, Node, NodeConfig, Ports, StartError};
-use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
 use latitude_storage_rocksdb::RocksEngine;
 use latitude_tls::Tls;
@@ -28,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::cpu::SystemCpu;
+use self::damage::{Suspects, copies};
 use self::process::ServerProcess;
 use self::signals::Signals;
 use crate::settings::{Shares, StartOptions, storage};
@@ -60,19 +60,26 @@ pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     }
     // The handlers outlive each runtime, so that no signal between two starts is lost.
     let mut signals = None;
+    let mut suspects = Suspects::default();
     loop {
-        match run_once(&options, &mut signals) {
-            Err(failure) if damage::remove_table(&options, &failure) => {}
-            result => return result,
+        let Err(failure) = run_once(&options, &mut signals, &mut suspects) else { return Ok(()) };
+        let Some(signals) = &mut signals else { return Err(failure) };
+        if damage::repair(&options, signals, failure)?.is_break() {
+            tracing::info!("stopped");
+            return Ok(());
         }
     }
 }
 
 /// Opens the store, runs the node, and closes the store.
-fn run_once(options: &StartOptions, signals: &mut Option<Signals>) -> anyhow::Result<()> {
+fn run_once(
+    options: &StartOptions,
+    signals: &mut Option<Signals>,
+    suspects: &mut Suspects,
+) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut engine = None;
-    let result = runtime.block_on(serve(options, signals, &mut engine));
+    let result = runtime.block_on(serve(options, signals, suspects, &mut engine));
     // The remaining tasks receive no more input, so waiting for them would only delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(200));
     // On this thread: closing the store flushes it, and RocksDB aborts if the process ends during that.
@@ -111,6 +118,7 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
 async fn serve(
     options: &StartOptions,
     signals: &mut Option<Signals>,
+    suspects: &mut Suspects,
     engine: &mut Option<Arc<dyn Engine>>,
 ) -> anyhow::Result<()> {
     let signals = match signals {
@@ -140,17 +148,24 @@ async fn serve(
             "this is a quick build, for trials only; `cargo xtask release` makes one to deploy"
         );
     }
-    tokio::select! {
+    let rewrite = tokio::select! {
         biased;
         never = warn_daily(&node) => match never {},
-        never = damage::delete_copies(options, engine) => match never {},
+        never = copies::report_and_prune(options, &node, engine) => match never {},
         reason = node.failed() => anyhow::bail!("{reason}"),
-        () = signals.stop_requested(tls.as_ref()) => {}
+        () = signals.stop_requested(tls.as_ref()) => None,
+        table = suspects.next_intact(options, &node, engine) => Some(table),
+    };
+    match &rewrite {
+        Some(table) => tracing::warn!("{table}: the node restarts to rewrite it"),
+        None => {
+            tracing::info!("stopping: other nodes take over; a second signal stops immediately")
+        }
     }
-    tracing::info!("stopping: other nodes take over; a second signal stops immediately");
     let stopped = tokio::select! {
         stopped = node.shut_down() => stopped,
-        () = signals.stop_requested(tls.as_ref()) => anyhow::bail!("stopped immediately by a second signal"),
+        // The repair handles a signal that arrives before it.
+        () = signals.stop_requested(tls.as_ref()), if rewrite.is_none() => anyhow::bail!("stopped immediately by a second signal"),
     };
     if !stopped {
         tracing::error!(
@@ -159,6 +174,9 @@ async fn serve(
         crate::telemetry::flush();
         // Threads are blocked inside the store, and a normal exit would wait for them.
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)?;
+    }
+    if let Some(table) = rewrite {
+        return Err(table.into());
     }
     tracing::info!("stopped");
     Ok(())
@@ -207,7 +225,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     if engine.was_migrated() {
         tracing::info!("the store was migrated to a new format: older versions cannot open it");
     }
-    damage::settle(options, &engine)?;
+    copies::settle(options, &engine)?;
     let store = engine.store_id();
     let engine: Arc<dyn Engine> = Arc::new(engine.with_wait(run_blocking));
     let clock = SkewedClock::new(SystemClock::new());
@@ -260,7 +278,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
     };
     let ports = Ports {
         clock: Arc::new(clock),
-        net: tls.map_or(Arc::new(Tcp) as Arc<dyn Net>, |tls| Arc::new(tls.clone())),
+        net: network::net(tls),
         flush: Box::new(FlushThread::start(Arc::clone(&engine))),
         engine,
         failpoints: failpoints()?,

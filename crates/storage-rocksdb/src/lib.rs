@@ -7,7 +7,7 @@
 //!   ├── SYNCED       the marker: the last synced sequence number, recorded outside the journal
 //!   ├── FREED        an estimate of the space that deleted rows still take; optional
 //!   ├── SCRUB        the position of the scrub, and the damaged tables that it has found; optional
-//!   ├── damaged/     copies of the store from before the removal of a damaged table; optional
+//!   ├── damaged/     copies of the store from before the repair of a damaged table; optional
 //!   ├── staging/     rows that will replace others: table files, outside the database until then
 //!   ├── journal/     every batch, in the order of writing
 //!   └── db/          RocksDB without a write-ahead log: a family for each column, and one for the checkpoint
@@ -61,6 +61,6 @@ mod view;
 
 pub use directory::FORMAT;
 pub use engine::{RocksEngine, Wait};
-pub use excision::{Copies, blames_table, excise_table};
+pub use excision::{Copies, DamagedTable, StoreCopy, blames_table, has_intact_rows, table_in};
 pub use options::{Compression, Options};
 pub use salvage::{SalvagedStore, Unreadable};

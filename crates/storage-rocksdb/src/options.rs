@@ -144,6 +144,8 @@ impl Options {
             let mut options = self.column(column, &cache);
             options.set_block_based_table_factory(&table_options(&cache));
             options.set_disable_auto_compactions(true);
+            // A seek past the old versions of a row would skip their blocks.
+            options.set_max_sequential_skip_in_iterations(u32::MAX.into());
             ColumnFamilyDescriptor::new(column.name(), options)
         };
         Column::ALL.into_iter().map(family).collect()

@@ -61,7 +61,7 @@ impl SalvagedStore {
         let lock = directory::lock_for_salvage(path)?;
         let (options, mut problems) = (Options::default(), Vec::new());
         let copies = Copies::of(path);
-        if copies.path().exists() {
+        if !copies.list().is_empty() {
             problems.push(format!("a damaged table was removed, so whole ranges may be missing: also salvage the stores in {}", copies.path().display()));
         }
         let database = path.join(directory::DATABASE);

@@ -14,6 +14,7 @@ use latitude_storage::{Column, Result};
 use rocksdb::{ErrorKind, LiveFile};
 
 use self::progress::Progress;
+pub(crate) use self::reader::has_direct_reads;
 use self::reader::{End, Reader, SLICE_BYTES};
 use crate::database::convert;
 use crate::store::Store;

@@ -23,6 +23,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::{ConnectArgs, OutputArgs, long_timeout};
 use crate::input;
+use crate::message::printable;
 use crate::output::sink::Sink;
 use crate::output::{Format, Output};
 use crate::patience::while_silent;
@@ -130,12 +131,20 @@ async fn plan(args: PlanArgs, output: &mut Output<'_>) -> Result<Exit, Failure> 
     let plan = latitude_recovery::plan(surveys, &request);
     let plan = plan.map_err(|refusal| Failure::Usage(refusal.to_string()))?;
     check_lost(&client, &plan).await?;
+    let copies = store_copies(&client, &args.connect).await?;
     sink.write(&plan.encode(), output)?;
     sink.finish()?;
     match output.format() {
-        Format::Json => output.json(&preview::json(&plan))?,
+        Format::Json => {
+            let mut preview = preview::json(&plan);
+            preview["store_copies"] = json!(copies);
+            output.json(&preview)?;
+        }
         Format::Text => {
             output.line(&preview::text(&plan))?;
+            for copy in &copies {
+                output.line(&format!("{}.", printable(copy)))?;
+            }
             let to: Vec<_> = args.connect.to.iter().map(Address::as_str).collect();
             let empty = if plan.preview.empties_keys() { " --accept-empty" } else { "" };
             let file = args.out.to_string_lossy();
@@ -171,6 +180,21 @@ async fn survey(client: &Client, address: &Address, timeout: Duration) -> Result
             "{address} runs another version than this command: use the same one"
         ))
     })
+}
+
+/// The survivors' warnings about copies of their stores. A recovery neither uses nor deletes those.
+async fn store_copies(client: &Client, connect: &ConnectArgs) -> Result<Vec<String>, Failure> {
+    let warnings = statuses(client, connect).await?.into_iter().flat_map(|status| status.warnings);
+    Ok(warnings.filter(|warning| warning.contains(latitude_recovery::STORE_COPY)).collect())
+}
+
+/// The status of each node in `--to`.
+async fn statuses(client: &Client, connect: &ConnectArgs) -> Result<Vec<wire::StatusReply>, Error> {
+    let status = async |address: &Address| {
+        let status = while_silent(connect.timeout, || client.status_of(address.as_str())).await;
+        status.map_err(|error| at(address, error))
+    };
+    try_join_all(connect.to.iter().map(status)).await
 }
 
 /// Names the node in its error.
@@ -263,19 +287,15 @@ fn read_plan(path: &Path) -> Result<Plan, Failure> {
 /// Finds the address of each store in the plan.
 async fn find_stores<'a>(
     client: &Client,
-    ConnectArgs { to, timeout, .. }: &'a ConnectArgs,
+    connect: &'a ConnectArgs,
     plan: &'a Plan,
 ) -> Result<Vec<(&'a Address, &'a StorePlan)>, Failure> {
-    let status = async |address: &Address| {
-        let status = while_silent(*timeout, || client.status_of(address.as_str())).await;
-        status.map_err(|error| at(address, error))
-    };
-    let statuses = try_join_all(to.iter().map(status)).await?;
+    let statuses = statuses(client, connect).await?;
     let find = |store: &'a StorePlan| match statuses
         .iter()
         .position(|of| of.store_id == store.store.0[..])
     {
-        Some(index) => Ok((&to[index], store)),
+        Some(index) => Ok((&connect.to[index], store)),
         None => Err(Failure::Usage(format!(
             "the plan needs {}, but no node in --to has its store: add its address",
             store.node

@@ -12,6 +12,7 @@ mod parts;
 mod peers;
 mod server;
 mod slots;
+pub(crate) mod standby;
 mod stream;
 mod watch;
 

@@ -207,6 +207,25 @@ pub(crate) async fn run(control: Arc<Control>) {
     }
 }
 
+/// A warning for each copy of a damaged store, on this node or as another one last reported it.
+pub(crate) fn store_copies(replicas: &Replicas, control: Option<&Control>) -> Vec<String> {
+    let warning =
+        |node: NodeId, copy: &String| format!("{node} {} {copy}", latitude_recovery::STORE_COPY);
+    let mut warnings = Vec::new();
+    // A node that waits for a recovery has not joined yet.
+    let own =
+        replicas.cluster.identity.lock().membership.as_ref().map(|membership| membership.node);
+    if let Some(own) = own {
+        warnings.extend(replicas.store_copies.lock().iter().map(|copy| warning(own, copy)));
+    }
+    if let Some(control) = control {
+        for (node, report) in control.health_cache.polled.lock().iter() {
+            warnings.extend(report.store_copies.iter().map(|copy| warning(*node, copy)));
+        }
+    }
+    warnings
+}
+
 /// The replicas that their nodes last reported as quarantined.
 pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaId)> {
     let own = control

@@ -13,13 +13,14 @@
 
 mod rebuild;
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group};
 use latitude_directory::{Directory, RangeRecord};
-use latitude_range::RangeMeta;
-use latitude_storage::{Batch, Column, key};
+use latitude_range::{RangeMeta, Reader};
+use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Epoch, Generation, KeySpan, NodeId, RangeId, ReplicaId, RoutingKey};
 
 use crate::control::split;
@@ -156,15 +157,21 @@ async fn reconcile(kv: &Kv) -> Result<(), String> {
 }
 
 /// The children of splits that the store has and the directory lacks, unless their keyspace was dropped. One whose
-/// base cannot be read is neither opened nor deleted.
+/// base cannot be read is not opened.
 fn unrecorded(
     host: &Host,
     stored: &StoredReplicas,
     directory: &Directory,
 ) -> BTreeMap<RangeId, Option<(ReplicaId, Arc<RangeRecord>)>> {
+    let may_have_child =
+        LazyCell::new(|| may_have_unrecorded_child(&*host.engine, stored, directory));
     let child = |(range, replica): (RangeId, ReplicaId)| {
         let Ok((meta, members)) = Bases::read(&*host.engine, range) else {
-            return Some((range, None));
+            let is_dropped = match Reader::new(range, &*host.engine) {
+                Ok(base) => directory.range_at(base.meta().keyspace, &[]).is_none(),
+                Err(_) => is_disabled(&*host.engine, range) == Ok(true) && !*may_have_child,
+            };
+            return (!is_dropped).then_some((range, None));
         };
         Some((range, Some((replica, Arc::new(split::record_of(&meta, &members, directory)?)))))
     };
@@ -173,6 +180,22 @@ fn unrecorded(
         .filter(|(_, replica)| replica.generation == CHILD_GENERATION)
         .filter_map(child)
         .collect()
+}
+
+/// Whether a stored replica may have applied a split that the directory lacks. If none has, a range without a record
+/// was dropped: a parent neither moves nor is rebuilt until its child has a record.
+fn may_have_unrecorded_child(
+    view: &dyn View,
+    stored: &StoredReplicas,
+    directory: &Directory,
+) -> bool {
+    stored.iter().any(|(range, replica)| {
+        directory.range(range).is_some_and(|record| match Reader::new(range, view) {
+            Ok(base) => base.meta().epoch > record.epoch || record.next().is_some(),
+            // A single voter is never rebuilt. The copy of the store keeps its rows and those of its child.
+            Err(_) => record.voters != [replica] || is_disabled(view, range) != Ok(true),
+        })
+    })
 }
 
 /// Whether a range still has its initial replicas, which create their own data. After a change, the record
@@ -346,7 +369,7 @@ async fn delete_replica(
     // Until the space is reclaimed no other range gets these keys.
     let _changing = kv.replicas.snapshots.bases().lock().await;
     // Use the span in the base: keys that were split off belong to another replica.
-    let base = latitude_range::Reader::new(range, &*kv.host.engine);
+    let base = Reader::new(range, &*kv.host.engine);
     let rows = base.ok().map(|base| key::base::value_span(base.meta().keyspace, &base.meta().span));
     let own = key::local::span_of(range);
     batch.delete_range(Column::Base, own.start, own.end);

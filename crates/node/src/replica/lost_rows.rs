@@ -9,38 +9,46 @@ use latitude_storage::{Batch, Column, Engine, Error, Kind, Result, View};
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::stored::StoredReplicas;
-use crate::cluster::identity::Identity;
-use crate::cluster::stored_directory;
 
 /// The applied position of a disabled replica.
 const DISABLED: &[u8] = b"lost with a damaged table";
 
-/// Whether the node of a store is in a cluster whose meta range has a quorum without it. Every rebuild needs that.
-pub fn can_rebuild(view: &dyn View) -> bool {
-    let has_quorum = || {
-        let identity = Identity::read(view).ok()??;
-        let membership = identity.membership.filter(|_| identity.quarantine.is_none())?;
-        let directory = stored_directory::load(view, &membership).ok()?;
-        let voters = &directory.range(RangeId::META)?.voters;
-        Some(voters.iter().filter(|voter| voter.node != membership.node).count() * 2 > voters.len())
-    };
-    has_quorum().unwrap_or(false)
-}
-
-/// Durably disables every replica that may have had rows in `lost`, and returns their ranges.
-pub fn disable_replicas(engine: &dyn Engine, column: Column, lost: &Span) -> Result<Vec<RangeId>> {
+/// The replicas that may have rows in `lost`.
+///
+/// `planned` is the result from before the removal, if known. The peers have confirmed only those ranges, so a later
+/// failed read adds no other.
+pub(crate) fn replicas_in(
+    view: &dyn View,
+    column: Column,
+    lost: &Span,
+    planned: Option<&[RangeId]>,
+) -> Result<Vec<(RangeId, ReplicaId)>> {
     let overlaps = |rows: Span| rows.start < lost.end && lost.start < rows.end;
     let had_rows = |(range, replica): &(RangeId, ReplicaId)| match column {
         Column::Log => overlaps(key::log::span_of(*range, replica.generation)),
         // The base knows the replica's keys. The directory may be ahead of a split, or behind it.
         _ => {
             overlaps(key::local::span_of(*range))
-                || Reader::new(*range, engine).ok().is_none_or(|base| {
-                    overlaps(key::base::value_span(base.meta().keyspace, &base.meta().span))
-                })
+                || match Reader::new(*range, view) {
+                    Ok(base) => {
+                        overlaps(key::base::value_span(base.meta().keyspace, &base.meta().span))
+                    }
+                    Err(_) => planned.is_none_or(|planned| planned.contains(range)),
+                }
         }
     };
-    let ranges: Vec<_> = stored(engine)?.iter().filter(had_rows).map(|(range, _)| range).collect();
+    Ok(stored(view)?.iter().filter(had_rows).collect())
+}
+
+/// Durably disables every replica that may have had rows in `lost`, and returns their ranges.
+pub fn disable_replicas(
+    engine: &dyn Engine,
+    column: Column,
+    lost: &Span,
+    planned: Option<&[RangeId]>,
+) -> Result<Vec<RangeId>> {
+    let ranges: Vec<_> =
+        replicas_in(engine, column, lost, planned)?.into_iter().map(|(range, _)| range).collect();
     let mut batch = Batch::new();
     for range in &ranges {
         batch.put(Column::Base, key::local::applied(*range), DISABLED);
@@ -52,21 +60,22 @@ pub fn disable_replicas(engine: &dyn Engine, column: Column, lost: &Span) -> Res
     Ok(ranges)
 }
 
-/// Whether a disabled replica is neither rebuilt nor removed yet.
-pub fn has_disabled_replicas(view: &dyn View) -> Result<bool> {
+/// The ranges whose disabled replicas are neither rebuilt nor removed yet.
+pub fn disabled_ranges(view: &dyn View) -> Result<Vec<RangeId>> {
+    let mut disabled = Vec::new();
     for (range, _) in stored(view)?.iter() {
         if is_disabled(view, range)? {
-            return Ok(true);
+            disabled.push(range);
         }
     }
-    Ok(false)
+    Ok(disabled)
 }
 
 pub(crate) fn is_disabled(view: &dyn View, range: RangeId) -> Result<bool> {
     Ok(view.get(Column::Base, &key::local::applied(range))?.as_deref() == Some(DISABLED))
 }
 
-fn stored(view: &dyn View) -> Result<StoredReplicas> {
+pub(crate) fn stored(view: &dyn View) -> Result<StoredReplicas> {
     StoredReplicas::load(view, NodeId::default())
         .map_err(|error| Error::new(Kind::Corrupt, error.to_string()))
 }
@@ -97,15 +106,17 @@ mod tests {
                 batch.put(Column::Base, key::local::meta(meta.id), meta.encode());
                 stage_replica(meta.id, replica, &mut batch);
             }
+            // Its metadata cannot be read, but was readable when the removal was planned.
+            stage_replica(RangeId(10), replica, &mut batch);
             batch.put(Column::Node, key::node::installing(hit), "a marker");
             engine.write(batch).unwrap();
             assert!(Bases::read(&engine, hit).is_ok());
-            assert_eq!(has_disabled_replicas(&engine), Ok(false));
+            assert_eq!(disabled_ranges(&engine), Ok(Vec::new()));
 
-            assert_eq!(disable_replicas(&engine, column, &lost), Ok(vec![hit]));
+            assert_eq!(disable_replicas(&engine, column, &lost, Some(&[hit])), Ok(vec![hit]));
             assert!(Bases::read(&engine, hit).is_err());
             assert_eq!(engine.get(Column::Node, &key::node::installing(hit)), Ok(None));
-            assert_eq!(has_disabled_replicas(&engine), Ok(true));
+            assert_eq!(disabled_ranges(&engine), Ok(vec![hit]));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The flags of `latitude start`: one for each row of the table, and six that have no TOML key.
+//! The flags of `latitude start`: one for each row of the table, and seven that have no TOML key.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -42,6 +42,16 @@ pub(crate) struct StartFlags {
     #[arg(long, env = "LATITUDE_RECOVER", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub(super) recover: bool,
 
+    /// Remove this damaged table, such as 000012.sst, although other nodes cannot restore its rows. A copy of the store stays
+    #[arg(
+        long,
+        value_name = "TABLE",
+        env = "LATITUDE_REMOVE_DAMAGED_TABLE",
+        help_heading = "Node"
+    )]
+    #[arg(value_delimiter = ',', value_parser = table_name)]
+    pub(super) remove_damaged_table: Vec<String>,
+
     /// For tests: shift this node's physical clock by this many milliseconds
     #[arg(
         long,
@@ -51,6 +61,12 @@ pub(crate) struct StartFlags {
         allow_hyphen_values = true
     )]
     pub(super) clock_skew_ms: Option<i64>,
+}
+
+/// An empty variable names no table.
+fn table_name(text: &str) -> Result<String, &'static str> {
+    let name = latitude_storage_rocksdb::table_in(text).or(text.is_empty().then_some(""));
+    name.map(String::from).ok_or("expected the file name of a table, such as 000012.sst")
 }
 
 impl Args for Flags {

@@ -1,8 +1,10 @@
 //! The network of a node: its certificates, and the addresses that it advertises.
 
 use std::net::ToSocketAddrs;
+use std::sync::Arc;
 
 use latitude_directory as directory;
+use latitude_rpc::net::{Net, Tcp};
 use latitude_tls::Tls;
 
 use crate::settings::Settings;
@@ -18,6 +20,10 @@ pub(super) fn tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     })?;
     tls.check_node()?;
     Ok(Some(tls))
+}
+
+pub(super) fn net(tls: Option<&Tls>) -> Arc<dyn Net> {
+    tls.map_or(Arc::new(Tcp) as Arc<dyn Net>, |tls| Arc::new(tls.clone()))
 }
 
 /// The addresses to advertise. `None`: the address that the node has bound, which it knows only after it listens.

@@ -109,12 +109,12 @@ impl Reader {
 
 /// Whether the file system can bypass the page cache.
 #[cfg(target_os = "linux")]
-fn has_direct_reads(database: &Path) -> bool {
+pub(crate) fn has_direct_reads(database: &Path) -> bool {
     use rustix::fs::{Mode, OFlags, open};
     open(database.join("CURRENT"), OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()
 }
 
 #[cfg(not(target_os = "linux"))]
-fn has_direct_reads(_database: &Path) -> bool {
+pub(crate) fn has_direct_reads(_database: &Path) -> bool {
     false
 }

@@ -1,15 +1,40 @@
-//! A damaged table is removed, and the store works again.
+//! A damaged table is rewritten or removed, and the store works again.
 
 use std::fs;
 use std::path::Path;
 
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Engine, Error, Kind, Scan, SetName, View, conformance};
+use latitude_types::RangeId;
 
 use super::files;
 use super::scrub::{compact, damage, damage_filter, largest_table};
 use super::space::fill;
-use crate::{Copies, RocksEngine, SalvagedStore, excise_table};
+use crate::{
+    Copies, DamagedTable, RocksEngine, SalvagedStore, blames_table, has_intact_rows, table_in,
+};
+
+#[derive(PartialEq, Debug)]
+enum Repair {
+    Rewritten,
+    Removed,
+}
+
+/// Repairs the table that a text names.
+fn repair(store: &Path, text: &str) -> Result<Repair, Error> {
+    match DamagedTable::rewrite_or_find(store, table_in(text).expect(text))? {
+        Some(table) => table.remove(&[], false).map(|()| Repair::Removed),
+        None => Ok(Repair::Rewritten),
+    }
+}
+
+fn name(table: &Path) -> &str {
+    table.file_name().unwrap().to_str().unwrap()
+}
+
+fn find(store: &Path, table: &Path) -> DamagedTable {
+    DamagedTable::rewrite_or_find(store, name(table)).unwrap().expect("rows are damaged")
+}
 
 fn rows(view: &dyn View) -> usize {
     view.scan(Column::Base, Scan::all()).collect::<Result<Vec<_>, _>>().unwrap().len()
@@ -27,7 +52,7 @@ fn failed_opening(store: &Path) -> String {
 
 fn lost_spans(store: &Path) -> Vec<(Column, Span)> {
     let mut spans = Vec::new();
-    let record = |column, span: &Span| {
+    let record = |column, span: &Span, _: Option<&[RangeId]>| {
         spans.push((column, span.clone()));
         Ok(())
     };
@@ -45,16 +70,15 @@ fn a_table_that_fails_a_compaction_goes_without_uncovering_older_rows() {
     damage(&largest_table(&engine), 50);
     compact(&engine);
     let failure = put(&engine, Column::Node).unwrap_err().to_string();
-    assert_eq!(excise_table(store, &failure, |_| true).unwrap_err().kind, Kind::InUse);
+    assert!(blames_table(&failure), "{failure}");
+    assert_eq!(repair(store, &failure).unwrap_err().kind, Kind::InUse);
     drop(engine);
-    assert_eq!(excise_table(store, &failure, |_| false), Ok(false));
-    assert!(!Copies::of(store).path().exists());
-    assert_eq!(excise_table(store, &failure, |_| true), Ok(true));
-    assert_eq!(excise_table(store, &failure, |_| true), Ok(false), "the table is gone");
+    assert_eq!(repair(store, &failure), Ok(Repair::Removed));
+    assert_eq!(repair(store, &failure).unwrap_err().kind, Kind::Format, "the table is gone");
 
     let engine = files::open(store);
     assert_eq!(engine.damage(), None);
-    Copies::of(store).settle(|_, _| Err(Error::new(Kind::Io, "a crash"))).unwrap_err();
+    Copies::of(store).settle(|_, _, _| Err(Error::new(Kind::Io, "a crash"))).unwrap_err();
     let span = Span { start: vec![0, 0, 0, 100], end: vec![0, 0, 0, 199, 0] };
     assert_eq!(lost_spans(store), [(Column::Base, span)]);
     assert!(lost_spans(store).is_empty());
@@ -76,7 +100,7 @@ fn a_table_that_fails_an_ingestion_fails_the_store_and_goes() {
     conformance::replace(&engine, SetName(1)).unwrap_err();
     let failure = engine.sync().unwrap_err().to_string();
     drop(engine);
-    assert_eq!(excise_table(directory.path(), &failure, |_| true), Ok(true));
+    assert_eq!(repair(directory.path(), &failure), Ok(Repair::Removed));
     conformance::replace(&files::open(directory.path()), SetName(1)).unwrap();
 }
 
@@ -95,9 +119,12 @@ fn a_store_opens_after_damage_in_any_meta_block() {
         match files::try_open(directory.path()) {
             Ok(engine) => assert_eq!(rows(&engine), 500, "byte {from_end}"),
             Err(error) => {
-                let excised = excise_table(directory.path(), &error.to_string(), |_| true);
-                assert_eq!(excised, Ok(true), "byte {from_end}: {error}");
-                assert_eq!(rows(&files::open(directory.path())), 0);
+                let expected = match repair(directory.path(), &error.to_string()) {
+                    Ok(Repair::Rewritten) => 500,
+                    Ok(Repair::Removed) => 0,
+                    Err(cause) => panic!("byte {from_end}: {error}: {cause}"),
+                };
+                assert_eq!(rows(&files::open(directory.path())), expected, "byte {from_end}");
             }
         }
     }
@@ -119,22 +146,106 @@ fn the_table_with_unsorted_properties_is_found_among_intact_ones() {
     fs::write(table, bytes).unwrap();
     let failure = failed_opening(store);
     assert!(failure.contains("properties unsorted"), "{failure}");
-    assert_eq!(excise_table(store, &failure, |_| true), Ok(true), "{failure}");
+    assert_eq!(repair(store, &failure), Ok(Repair::Removed), "{failure}");
     assert_eq!(rows(&files::open(store)), 200);
 }
 
 #[test]
-fn a_failed_read_removes_no_table() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = files::open(directory.path());
-    fill(&engine, 0..100, 100);
-    let table = largest_table(&engine).display().to_string();
-    drop(engine);
+fn an_io_error_blames_no_table() {
     for kind in ["IO error", "Corruption: IO error"] {
-        let failure = format!("{kind}: While pread offset 9 len 53: {table}: Input/output error");
-        assert_eq!(excise_table(directory.path(), &failure, |_| true), Ok(false));
+        let failure =
+            format!("{kind}: While pread offset 9 len 53: a.sst/db/000012.sst: Input/output error");
+        assert_eq!(table_in(&failure), Some("000012.sst"));
+        assert!(!blames_table(&failure));
     }
-    assert_eq!(rows(&files::open(directory.path())), 100);
+}
+
+#[test]
+fn one_bad_read_of_an_intact_table_loses_no_row_of_any_column() {
+    for column in [Column::Log, Column::Base, Column::Stream, Column::Node] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, engine) = (directory.path(), files::open(directory.path()));
+        put(&engine, column).unwrap();
+        engine.flush();
+        let tables = engine.store.db.live_files().unwrap();
+        let table = tables.iter().find(|table| table.column_family_name == column.name()).unwrap();
+        drop(engine);
+        assert_eq!(repair(store, &table.name), Ok(Repair::Rewritten));
+        assert!(lost_spans(store).is_empty());
+        assert_eq!(files::open(store).get(column, b"key").unwrap().unwrap(), vec![7u8; 1_000]);
+    }
+}
+
+#[test]
+fn a_table_with_a_damaged_filter_is_copied_and_rewritten_in_any_level() {
+    for is_compacted in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, engine) = (directory.path(), files::open(directory.path()));
+        fill(&engine, 0..500, 100);
+        if is_compacted {
+            compact(&engine);
+        }
+        let table = largest_table(&engine);
+        damage_filter(&engine);
+        assert_eq!(has_intact_rows(store, name(&table), &|| true), Ok(true));
+        has_intact_rows(store, name(&table), &|| false).unwrap_err();
+        drop(engine);
+        assert_eq!(repair(store, name(&table)), Ok(Repair::Rewritten));
+        assert_eq!(rows(&files::open(store)), 500);
+        assert!(!table.exists());
+        assert_eq!(rows(&SalvagedStore::open(&store.join("damaged/rewritten")).unwrap()), 500);
+        Copies::of(store).prune(|_| false).unwrap();
+        assert!(!Copies::of(store).path().exists());
+    }
+}
+
+#[test]
+fn a_damaged_neighbour_is_blamed_instead_of_an_intact_table() {
+    // The damage is inside the span of the intact table, or only the compaction reaches it.
+    for keys in [0..500, 0..10] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, engine) = (directory.path(), files::open(directory.path()));
+        fill(&engine, 0..500, 1_000);
+        compact(&engine);
+        let neighbour = largest_table(&engine);
+        fill(&engine, keys, 8);
+        let mut tables = engine.store.db.live_files().unwrap().into_iter();
+        let intact = tables
+            .find(|table| table.level == 0 && table.column_family_name == Column::Base.name());
+        drop(engine);
+        damage(&neighbour, 50);
+        assert_eq!(find(store, Path::new(&intact.unwrap().name)).name(), name(&neighbour));
+    }
+}
+
+#[test]
+fn a_removal_that_crashes_after_any_step_is_repeated_with_its_first_copy() {
+    for steps in 0..=2 {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, engine) = (directory.path(), files::open(directory.path()));
+        fill(&engine, 0..500, 1_000);
+        let path = largest_table(&engine);
+        drop(engine);
+        damage(&path, 50);
+        let table = find(store, &path);
+        assert!(!Copies::of(store).path().exists(), "nothing changes before the decision");
+        table.read_store(|_| Ok(())).unwrap();
+        assert_eq!(files::try_open(store).err().unwrap().kind, Kind::InUse);
+        fs::create_dir_all(store.join("damaged/new/db")).unwrap();
+        if steps >= 1 {
+            table.copy_store(&[RangeId(7)], false).unwrap();
+        }
+        if steps >= 2 {
+            table.delete_rows().unwrap();
+        }
+        drop(table);
+
+        find(store, &path).remove(&[RangeId(7)], true).unwrap();
+        assert_eq!((rows(&files::open(store)), lost_spans(store).len()), (0, 1));
+        let copy = &Copies::of(store).list()[0];
+        assert!(copy.is_kept && copy.ranges == Some(vec![RangeId(7)]), "{copy:?}");
+        assert!(rows(&SalvagedStore::open(&copy.path).unwrap()) > 450);
+    }
 }
 
 #[test]
@@ -149,26 +260,30 @@ fn only_tables_of_replicas_are_removed() {
         drop(engine);
         damage(&store.join(format!("db{}", table.name)), 100);
         let is_log = column == Column::Log;
-        assert_eq!(excise_table(store, &failed_opening(store), |_| true), Ok(is_log));
+        assert_eq!(repair(store, &failed_opening(store)).ok(), is_log.then_some(Repair::Removed));
         assert_eq!(files::try_open(store).is_ok(), is_log);
     }
 }
 
 #[test]
-fn a_copy_has_all_rows_despite_a_damaged_filter_and_a_fifth_copy_is_refused() {
+fn a_fifth_copy_is_refused_and_each_copy_goes_on_its_own() {
     let directory = tempfile::tempdir().unwrap();
     let (store, copies) = (directory.path(), Copies::of(directory.path()));
     for round in 1..=5 {
         let engine = files::open(store);
+        lost_spans(store);
         compact(&engine);
         fill(&engine, 0..500, 100);
-        damage_filter(&engine);
+        let table = largest_table(&engine);
         drop(engine);
-        let excised = excise_table(store, &failed_opening(store), |_| true);
-        assert_eq!(excised.ok(), (round <= 4).then_some(true));
+        damage(&table, 50);
+        assert_eq!(find(store, &table).remove(&[RangeId(round)], round == 1).is_ok(), round <= 4);
     }
-    assert_eq!(rows(&SalvagedStore::open(&store.join("damaged/1")).unwrap()), 500);
-    assert!(copies.are_temporary());
+    let remaining =
+        || -> Vec<_> { copies.list().into_iter().flat_map(|copy| copy.ranges.unwrap()).collect() };
+    copies.prune(|copy| copy.ranges != Some(vec![RangeId(3)])).unwrap();
+    assert_eq!(remaining(), [RangeId(1), RangeId(3)]);
     copies.keep().unwrap();
-    assert!(!copies.are_temporary());
+    copies.prune(|_| true).unwrap();
+    assert_eq!(remaining(), [RangeId(1), RangeId(3)]);
 }

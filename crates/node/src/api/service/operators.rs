@@ -15,6 +15,7 @@ use crate::admin::{
 };
 use crate::auth::access_log;
 use crate::cluster::status::node_statuses;
+use crate::control::health::store_copies;
 use crate::control::{bootstrap, upgrade};
 use crate::kv::quorum;
 
@@ -42,8 +43,11 @@ impl Admin for Services {
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
         let health = self.cluster_health(Duration::ZERO).await;
-        let kv = self.control.get().ok().map(|control| &*control.kv);
-        Ok(Response::new(admin::status::status(&self.auth, &self.replicas, kv, health)))
+        let control = self.control.get().ok().map(|control| &**control);
+        let kv = control.map(|control| &*control.kv);
+        let mut reply = admin::status::status(&self.auth, &self.replicas, kv, health);
+        reply.warnings.extend(store_copies(&self.replicas, control));
+        Ok(Response::new(reply))
     }
 
     async fn list_events(

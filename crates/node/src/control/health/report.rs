@@ -42,6 +42,7 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         awaited_ranges: replicas.awaited_ranges.lock().iter().map(|range| range.0).collect(),
         quarantine: replicas.cluster.quarantine().unwrap_or_default(),
         damaged: damaged.collect(),
+        store_copies: replicas.store_copies.lock().clone(),
         disk_full: replicas.host.is_disk_full(),
         shedding: replicas.host.metrics.shedding.report(),
         write_limit: replicas.host.throttle.reported_limit().unwrap_or(0),

@@ -12,16 +12,26 @@ use latitude_types::ReplicaId;
 
 use super::expect;
 use crate::kv::Kv;
+use crate::replica::lost_rows::is_disabled;
 use crate::replica::quarantine::with_remedy;
 use crate::replica::stored::{StoredReplicas, is_kept};
 
 /// Quarantines a replica that is not open. The node's other replicas continue.
 pub(super) fn quarantine(kv: &Kv, record: &RangeRecord, cause: &str) {
-    let reason = with_remedy(&kv.host, cause);
+    let is_last =
+        record.held().count() == 1 && is_disabled(&*kv.host.engine, record.id) == Ok(true);
+    let reason = match is_last {
+        true => format!(
+            "{cause}. The range has no other replica: run `latitude salvage` on the copy of the store, drop the \
+             keyspace, and restore it"
+        ),
+        false => with_remedy(&kv.host, cause),
+    };
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
     kv.replicas.quarantined.lock().insert(record.id, reason);
     kv.streams.on_open_failed(record.id);
-    if record.log_only {
+    // Unknown members would keep the writes of all other ranges from becoming stable.
+    if record.log_only || is_last {
         kv.streams.ignore_members(record.id);
     }
 }
