@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use latitude_storage::key::Span;
@@ -55,6 +55,7 @@ pub struct RocksEngine {
     damage: Option<Damage>,
     removal: Arc<Removal>,
     was_migrated: bool,
+    written_bytes: AtomicU64,
     wait: Wait,
     /// The last field, so that the threads end before the directory is unlocked.
     pub(crate) store: Arc<Store>,
@@ -141,6 +142,7 @@ impl RocksEngine {
             damage,
             removal: Arc::new(Removal::new(&store)?),
             was_migrated,
+            written_bytes: AtomicU64::new(0),
             wait: |write| write(),
             store,
         })
@@ -195,6 +197,7 @@ impl View for RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: Batch) -> Result<()> {
+        self.written_bytes.fetch_add(batch.byte_size() as u64, Ordering::Relaxed);
         let written = match batch.is_empty() {
             true => self.store.status.check(),
             false => self.store.write(&batch, self.wait),
@@ -330,6 +333,10 @@ impl Engine for RocksEngine {
             data_bytes: self.sum(properties::LIVE_SST_FILES_SIZE) + journal,
             compaction_pending_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
         }
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
     }
 
     fn backlog(&self) -> Backlog {

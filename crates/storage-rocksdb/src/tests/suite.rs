@@ -107,6 +107,7 @@ fn the_usage_counts_the_tables_and_the_journal() {
     assert!(unflushed > files::live_log(directory.path()).metadata().unwrap().len() / 2);
     engine.flush();
     assert!(engine.usage().data_bytes > unflushed);
+    assert!((1..=unflushed).contains(&engine.written_bytes()));
 }
 
 #[test]
