@@ -51,7 +51,7 @@ fn is_obsolete(copy: &StoreCopy, engine: &dyn Engine) -> bool {
     let Ok(disabled) = disabled_ranges(engine) else { return false };
     let is_needed =
         disabled.iter().any(|range| copy.ranges.as_ref().is_none_or(|lost| lost.contains(range)));
-    !is_needed && engine.sync().is_ok()
+    !is_needed && engine.sync().is_ok() && engine.removal().is_none()
 }
 
 fn describe(copy: &StoreCopy) -> String {

@@ -40,6 +40,10 @@ impl Suspects {
         let waiting = Arc::new(());
         loop {
             sleep(POLL_INTERVAL).await;
+            if engine.removal().is_some() {
+                // A restart would close the deleted files, and lose their rows.
+                continue;
+            }
             let reports = node.damage_reports();
             let blamed = reports.iter().filter_map(|report| table_in(report)).map(String::from);
             for name in &blamed.collect::<BTreeSet<_>>() - &self.checked {
