@@ -49,6 +49,12 @@ pub(crate) async fn set_node(
         }
         v1::NodeState::Gone => match health::range_that_needs(control, &directory, id) {
             None => record.forget(level),
+            Some(range) if control.cluster.has_damaged_store(id) => {
+                return Err(invalid(format!(
+                    "{range} has no quorum without {id}, whose store is quarantined: read `latitude admin status` \
+                     before you stop {id}"
+                )));
+            }
             Some(range) => {
                 return Err(invalid(format!(
                     "{range} has no quorum without {id}, so its replicas could not be replaced: start {id} again with its \

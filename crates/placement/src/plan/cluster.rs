@@ -35,6 +35,8 @@ pub struct Node {
     pub zone: String,
     /// Whether the node is reachable.
     pub health: Health,
+    /// Whether it runs with a quarantined store. A restart does not help, and loses the rows of a deleted store.
+    pub is_quarantined: bool,
     /// Whether an operator has requested that the node leave.
     pub is_leaving: bool,
     /// The used disk space, in bytes.

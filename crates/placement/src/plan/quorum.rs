@@ -31,10 +31,14 @@ pub(super) fn explain_lost_quorum(cluster: &Cluster, range: &Range) -> Option<St
         return None;
     }
     let (mut missing, mut unreachable) = (Vec::new(), Vec::new());
+    let mut quarantined = None;
     for voter in range.record.current.voters.iter().filter(|one| !can_vote(cluster, range, **one)) {
         let node = voter.node;
         if !cluster.nodes.contains_key(&node) {
             missing.push(format!("{node} has left"));
+        } else if cluster.nodes[&node].is_quarantined {
+            missing.push(format!("the store of {node} is quarantined"));
+            quarantined = Some(node);
         } else if range.damaged.contains(voter) {
             missing.push(format!("the replica on {node} is damaged"));
         } else {
@@ -47,9 +51,10 @@ pub(super) fn explain_lost_quorum(cluster: &Cluster, range: &Range) -> Option<St
         false => "its replicas cannot change",
     };
     let last_resort = "see `latitude recover --help`";
-    let remedy = match unreachable.is_empty() {
-        true => format!("Keep the stores, which hold the last copies, and {last_resort}"),
-        false => format!(
+    let remedy = match (unreachable.is_empty(), quarantined) {
+        (true, Some(node)) => format!("Read `latitude admin status` before you stop {node}"),
+        (true, None) => format!("Keep the stores, which hold the last copies, and {last_resort}"),
+        (false, _) => format!(
             "Restart {} with the same store. If the stores are lost, {last_resort}",
             unreachable.join(" or ")
         ),

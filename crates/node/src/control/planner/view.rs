@@ -32,6 +32,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
             region: record.region.clone(),
             zone: record.zone.clone(),
             health: health(control, record.id, &moves),
+            is_quarantined: control.cluster.has_damaged_store(record.id),
             is_leaving: record.state != NodeState::Up,
             disk_used,
             disk_size,

@@ -26,6 +26,7 @@ fn node() -> impl Strategy<Value = Node> {
             is_leaving,
             disk_used: 0,
             disk_size,
+            is_quarantined: false,
             cpu: None,
         },
     )

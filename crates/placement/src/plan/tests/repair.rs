@@ -85,6 +85,15 @@ fn a_damaged_replica_stays_while_its_range_has_no_quorum() {
 }
 
 #[test]
+fn no_restart_is_advised_for_a_quarantined_store() {
+    let mut cluster = in_one_region(4).with_ranges(1, &[1, 2, 3]);
+    cluster.range(1).damaged.insert(replica(3));
+    (cluster.node(2).health, cluster.node(2).is_quarantined) = (Health::Dead, true);
+    let why = cluster.plan().concat();
+    assert!(why.contains("before you stop n2") && !why.contains("Restart"), "{why}");
+}
+
+#[test]
 fn nothing_is_planned_while_the_meta_range_has_no_quorum() {
     let mut cluster = in_one_region(6).with_ranges(1, &[1, 2, 3]).with_ranges(1, &[3, 4, 5]);
     cluster = cluster.with_ranges(1, &[2, 3, 4]);
