@@ -240,6 +240,8 @@ async fn a_single_replica_keeps_its_copy_and_the_other_ranges_are_rebuilt() -> R
         ensure!(names_copy, "{:?}", status.warnings);
         let health = status.health.context("the node has no directory")?;
         ensure!(health.under_replicated == ranges, "{health:?}");
+        let names_keyspace = health.advice.concat().contains("damaged replicas of solo on");
+        ensure!(names_keyspace != ranges.is_empty(), "{health:?}");
         Ok(())
     };
     eventually("the other ranges are rebuilt", async || lacks_only(&[3]).await).await?;

@@ -75,6 +75,13 @@ async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result
     fs::rename(node.store(), &away)?;
     notices(&client, node.address(), 1).await?;
     refuses_writes(&client, "only").await?;
+    eventually("the status names the keyspace to save", async || {
+        let health = client.status_of(&nodes[0].address().to_string()).await?.health;
+        let advice = health.context("the node has no directory")?.advice.concat();
+        ensure!(advice.contains("it has the last rows of only."), "{advice}");
+        Ok(())
+    })
+    .await?;
     strict.put("k", "1").await?;
     ensure!(cli.ok("export --keyspace only").await? == rows);
     ensure!(node.terminate(TIMEOUT).await?.success());

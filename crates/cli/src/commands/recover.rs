@@ -232,8 +232,12 @@ async fn check_lost(client: &Client, plan: &Plan) -> Result<(), Failure> {
     for (node, status) in plan.lost.iter().zip(statuses) {
         if status.is_ok_and(|status| status.store_id == node.store.0[..]) {
             return Err(Failure::UsageWithHint {
-                message: format!("{} is named as lost, but it runs at {}", node.id, node.address.default),
-                hint: "if its store is intact, it is a survivor: plan again with it. Otherwise stop it".into(),
+                message: format!(
+                    "{} is named as lost, but it runs at {}",
+                    node.id, node.address.default
+                ),
+                hint: "it is a survivor even with damaged replicas: plan again with it, or stop it"
+                    .into(),
             });
         }
     }
@@ -313,7 +317,7 @@ fn report(plan: &Plan, output: &mut Output<'_>) -> std::io::Result<()> {
     output
         .line("- Remove --recover from each node's command line, or its next start waits again.")?;
     output.line(
-        "- Add empty nodes with --join until there are at least three. Never start the old stores again.",
+        "- Add empty nodes with --join until there are at least three. Never start a lost node's store again.",
     )?;
     match plan.preview.meta {
         MetaLoss::None => {}

@@ -29,7 +29,7 @@ pub(crate) async fn quarantine_failed(replicas: Arc<Replicas>, range: RangeId, f
 pub(crate) fn with_remedy(host: &Host, cause: &str) -> String {
     let remedy = match host.config.rebalance {
         true => {
-            "The cluster rebuilds it from the other replicas; if this message stays, run `latitude admin plan`"
+            "The cluster rebuilds it from a quorum of the other replicas; if this message stays, run `latitude admin plan`"
         }
         false => "To rebuild it from the other replicas, restart all nodes with `--rebalance true`",
     };

@@ -75,7 +75,7 @@ fn problems(found: &Findings) -> Vec<String> {
 
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
 fn advice(found: &Findings) -> Vec<String> {
-    let mut advice = Vec::new();
+    let mut advice = advice_for_only_voters(found);
     let (unreachable, has_quorums) = (names(&found.unreachable), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
     match found.lost.first() {
@@ -87,8 +87,7 @@ fn advice(found: &Findings) -> Vec<String> {
         None if has_quorums => advice.push(format!("Start or reconnect {unreachable}.")),
         _ => advice.push(format!(
             "Start {unreachable} with the same store, or restore the network: a range without a quorum serves \
-             no strict \
-             requests and cannot be repaired."
+             no strict requests and cannot be repaired. If such a node runs, read its /readyz."
         )),
     }
     if let Some((silent, witness)) = found.reached_by.first_key_value() {
@@ -105,8 +104,8 @@ fn advice(found: &Findings) -> Vec<String> {
     }
     if !has_quorums {
         advice.push(
-            "If most replicas of a range are lost for good, restart the other nodes with --recover and run \
-             `latitude recover plan`, or restore a backup into a new cluster."
+            "If most replicas of a range are lost for good, restart every surviving node with --recover and \
+             run `latitude recover plan`, or restore a backup into a new cluster."
                 .into(),
         );
     }
@@ -156,6 +155,24 @@ fn advice(found: &Findings) -> Vec<String> {
         ));
     }
     advice
+}
+
+fn advice_for_only_voters(found: &Findings) -> Vec<String> {
+    let exports = found.to_export.iter().map(|(node, keyspaces)| {
+        format!(
+            "Do not stop {node}: it has the last rows of {}. Save each such keyspace with \
+             `latitude export --keyspace NAME --out FILE`.",
+            names(&Vec::from_iter(keyspaces))
+        )
+    });
+    let salvages = found.to_salvage.iter().map(|(node, keyspaces)| {
+        format!(
+            "No other node can rebuild the damaged replicas of {} on {node}. Restore only that data, from a backup \
+             or from `latitude salvage`.",
+            names(&Vec::from_iter(keyspaces))
+        )
+    });
+    exports.chain(salvages).collect()
 }
 
 fn broken_links(found: &Findings) -> Vec<String> {

@@ -50,6 +50,10 @@ pub(super) struct Findings {
     pub(super) quarantined: Vec<(NodeId, String)>,
     /// Other nodes with quarantined replicas.
     pub(super) damaged: Vec<NodeId>,
+    /// The keyspaces with a range whose only voter still runs on the deleted store of a node.
+    pub(super) to_export: BTreeMap<NodeId, BTreeSet<String>>,
+    /// The keyspaces with a range whose only voter is damaged on a node.
+    pub(super) to_salvage: BTreeMap<NodeId, BTreeSet<String>>,
     pub(super) disk_full: Vec<NodeId>,
     pub(super) stopping: Vec<NodeId>,
     pub(super) clock_unsynced: Vec<NodeId>,
@@ -174,8 +178,30 @@ impl Survey {
                 Some(keyspace) => wanted(keyspace, nodes.len()),
             };
             self.evaluate_range(range, wanted, &mut findings);
+            if let Some(keyspace) = keyspaces.get(&range.keyspace) {
+                self.evaluate_only_voter(range, keyspace, &mut findings);
+            }
         }
         findings
+    }
+
+    /// No rebuild restores the only voter of a range, so an operator must save its rows.
+    fn evaluate_only_voter(
+        &self,
+        range: &RangeRecord,
+        keyspace: &KeyspaceRecord,
+        findings: &mut Findings,
+    ) {
+        let [voter] = range.voters[..] else { return };
+        let Some(report) = self.nodes.get(&voter.node) else { return };
+        let to_save = if report.damaged.iter().any(|damaged| damaged.range_id == range.id.0) {
+            &mut findings.to_salvage
+        } else if report.store_damaged && self.running(range).contains_key(&voter.node) {
+            &mut findings.to_export
+        } else {
+            return;
+        };
+        to_save.entry(voter.node).or_default().insert(keyspace.name.to_string());
     }
 
     fn evaluate_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {

@@ -59,7 +59,8 @@ fn describe(copy: &StoreCopy) -> String {
         (copy.path.display(), copy.ranges.as_deref().map_or("its ranges".into(), names));
     match copy.is_kept {
         true => format!(
-            "{path}, which may have the last rows of {ranges}: run `latitude salvage` on it, and then delete it"
+            "{path}, which may have the last rows of {ranges}: run `latitude salvage` on it, and keep it until \
+             you have checked the restored rows"
         ),
         false => format!("{path}, until the rebuild of {ranges} ends"),
     }
