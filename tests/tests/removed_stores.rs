@@ -78,7 +78,7 @@ async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result
     eventually("the status names the keyspace to save", async || {
         let health = client.status_of(&nodes[0].address().to_string()).await?.health;
         let advice = health.context("the node has no directory")?.advice.concat();
-        ensure!(advice.contains("it has the last rows of only."), "{advice}");
+        ensure!(advice.contains("it may have the last rows of only."), "{advice}");
         Ok(())
     })
     .await?;
@@ -103,11 +103,15 @@ async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result
         .await?;
     fixture.target().replicas_equal("default", TIMEOUT).await?;
 
-    // The last node to lose its store keeps all its replicas open.
+    // One intact voter of three may lack writes, so the replicas stay open beyond the next health poll.
     nodes[0].kill9().await?;
     fs::remove_dir_all(nodes[1].store())?;
-    notices(&client, nodes[1].address(), 0).await?;
-    ensure!(strict.clone().with_timeout(SECOND).get("k").await.is_err(), "the removed store voted");
+    notices(&client, nodes[1].address(), 2).await?;
+    ensure!(
+        strict.clone().with_timeout(3 * SECOND).get("k").await.is_err(),
+        "the removed store voted"
+    );
+    notices(&client, nodes[1].address(), 2).await?;
     fs::remove_dir_all(node.store())?;
     notices(&client, node.address(), 3).await?;
     refuses_writes(&client, "default").await?;

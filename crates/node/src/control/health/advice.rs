@@ -75,10 +75,11 @@ fn problems(found: &Findings) -> Vec<String> {
 
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
 fn advice(found: &Findings) -> Vec<String> {
-    let mut advice = advice_for_only_voters(found);
+    let mut advice = advice_for_last_copies(found);
     let (unreachable, has_quorums) = (names(&found.unreachable), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
-    match found.lost.first() {
+    // Beside a deleted store, an unreachable node may have the only intact one.
+    match found.lost.first().filter(|_| found.to_export.is_empty()) {
         _ if found.unreachable.is_empty() => {}
         Some(lost) if has_quorums => advice.push(format!(
             "Start or reconnect {unreachable}. If a store is lost, start a node with an empty one and run \
@@ -157,10 +158,10 @@ fn advice(found: &Findings) -> Vec<String> {
     advice
 }
 
-fn advice_for_only_voters(found: &Findings) -> Vec<String> {
+fn advice_for_last_copies(found: &Findings) -> Vec<String> {
     let exports = found.to_export.iter().map(|(node, keyspaces)| {
         format!(
-            "Do not stop {node}: it has the last rows of {}. Save each such keyspace with \
+            "Do not stop {node}: it may have the last rows of {}. Save each such keyspace with \
              `latitude export --keyspace NAME --out FILE`.",
             names(&Vec::from_iter(keyspaces))
         )

@@ -14,6 +14,7 @@ use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use crate::cluster::lost::reaches;
+use crate::control::last_copies::has_intact_quorum;
 
 /// A range is unstable if its leaders were deposed this often in the last minute.
 const DEPOSED_MAX: u32 = 3;
@@ -50,7 +51,7 @@ pub(super) struct Findings {
     pub(super) quarantined: Vec<(NodeId, String)>,
     /// Other nodes with quarantined replicas.
     pub(super) damaged: Vec<NodeId>,
-    /// The keyspaces with a range whose only voter still runs on the deleted store of a node.
+    /// The keyspaces with a range that lacks an intact quorum, and still runs on the deleted store of a node.
     pub(super) to_export: BTreeMap<NodeId, BTreeSet<String>>,
     /// The keyspaces with a range whose only voter is damaged on a node.
     pub(super) to_salvage: BTreeMap<NodeId, BTreeSet<String>>,
@@ -179,29 +180,34 @@ impl Survey {
             };
             self.evaluate_range(range, wanted, &mut findings);
             if let Some(keyspace) = keyspaces.get(&range.keyspace) {
-                self.evaluate_only_voter(range, keyspace, &mut findings);
+                self.find_last_copies(range, keyspace, &mut findings);
             }
         }
         findings
     }
 
-    /// No rebuild restores the only voter of a range, so an operator must save its rows.
-    fn evaluate_only_voter(
+    /// No rebuild restores a range without an intact quorum, so an operator must save its rows.
+    fn find_last_copies(
         &self,
         range: &RangeRecord,
         keyspace: &KeyspaceRecord,
         findings: &mut Findings,
     ) {
-        let [voter] = range.voters[..] else { return };
-        let Some(report) = self.nodes.get(&voter.node) else { return };
-        let to_save = if report.damaged.iter().any(|damaged| damaged.range_id == range.id.0) {
-            &mut findings.to_salvage
-        } else if report.store_damaged && self.running(range).contains_key(&voter.node) {
-            &mut findings.to_export
-        } else {
+        if has_intact_quorum(range.id, &[range.voters.iter().copied().collect()], &self.nodes) {
             return;
-        };
-        to_save.entry(voter.node).or_default().insert(keyspace.name.to_string());
+        }
+        for voter in &range.voters {
+            let Some(report) = self.nodes.get(&voter.node) else { continue };
+            let is_damaged = report.damaged.iter().any(|damaged| damaged.range_id == range.id.0);
+            let to_save = if is_damaged && range.voters.len() == 1 {
+                &mut findings.to_salvage
+            } else if report.store_damaged && self.running(range).contains_key(&voter.node) {
+                &mut findings.to_export
+            } else {
+                continue;
+            };
+            to_save.entry(voter.node).or_default().insert(keyspace.name.to_string());
+        }
     }
 
     fn evaluate_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {
