@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use latitude_storage::{Batch, Column, Error, Kind, Layers, OnFailure, Result, Sc
 use parking_lot::Mutex;
 
 use crate::Wait;
-use crate::database::Cursor;
+use crate::database::{Cursor, convert};
 use crate::directory::{DATABASE, IDENTITY, JOURNAL, io_error};
 use crate::journal::Journal;
 use crate::marker::Marker;
@@ -30,6 +30,8 @@ use crate::ticker::Ticker;
 
 /// RocksDB opens this many tables at its start, and the others at their first read (`kInitialLoadLimit`).
 const TABLES_OPENED_AT_START: usize = 16;
+/// A store can have thousands of tables, so only one of this many checks looks for them.
+pub(crate) const CHECKS_PER_LISTING: u64 = 10;
 
 pub(crate) struct Removal {
     /// Parts that keep their identity while the store is open. The handles prevent the reuse of their inodes.
@@ -38,6 +40,7 @@ pub(crate) struct Removal {
     current: PathBuf,
     journal: Arc<Journal>,
     status: Arc<Status>,
+    checks: AtomicU64,
     evidence: OnceLock<String>,
     /// The journal got all writes that were in flight at the removal.
     is_settled: AtomicBool,
@@ -61,6 +64,7 @@ impl Removal {
             current: store.directory.database().join("CURRENT"),
             journal: Arc::clone(&store.journal),
             status: Arc::clone(&store.status),
+            checks: AtomicU64::new(0),
             evidence: OnceLock::new(),
             is_settled: AtomicBool::new(false),
             in_memory: Mutex::default(),
@@ -74,7 +78,16 @@ impl Removal {
 
     /// See [`Engine::check_files`](latitude_storage::Engine::check_files).
     pub(crate) fn check(&self, store: &Store, wait: Wait) -> Result<()> {
-        let Some(evidence) = self.evidence() else { return self.compare_files() };
+        let Some(evidence) = self.evidence() else {
+            let mut result = self.compare_files();
+            if self.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(CHECKS_PER_LISTING)
+                && result.is_ok()
+                && self.evidence().is_none()
+            {
+                wait(&mut || result = self.find_missing_live_file(store));
+            }
+            return result;
+        };
         wait(&mut || {
             self.is_settled.fetch_or(store.sync().is_ok(), Ordering::SeqCst);
         });
@@ -124,6 +137,29 @@ impl Removal {
         self.evidence()?;
         let lacks_writes = self.status.check().is_err() && !self.is_settled.load(Ordering::SeqCst);
         lacks_writes.then(|| self.journal.end().sequence + 1)
+    }
+
+    /// RocksDB deletes a table or manifest only after it has ceased to be live. So a missing one is proof only if it is
+    /// still live afterwards.
+    fn find_missing_live_file(&self, store: &Store) -> Result<()> {
+        for path in self.live_files(store)? {
+            let exists =
+                path.try_exists().map_err(|error| io_error(&path, "cannot be checked", &error))?;
+            if !exists && self.live_files(store)?.contains(&path) {
+                self.evidence.get_or_init(|| format!("{} is missing", path.display()));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn live_files(&self, store: &Store) -> Result<Vec<PathBuf>> {
+        let manifest = fs::read_to_string(&self.current)
+            .map_err(|error| io_error(&self.current, "cannot be read", &error))?;
+        let tables = store.db.live_files().map_err(|error| convert(&error))?;
+        let names = tables.iter().map(|table| table.name.trim_start_matches('/'));
+        let database = store.directory.database();
+        Ok(names.chain([manifest.trim_end()]).map(|name| database.join(name)).collect())
     }
 
     fn compare_files(&self) -> Result<()> {

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use latitude_storage::{Batch, Column, Engine, Scan, View};
 
 use super::files::{STORE, copied, keys, killed, open, put};
-use crate::removal::open_tables;
+use crate::removal::{CHECKS_PER_LISTING, open_tables};
 use crate::{Options, RocksEngine, database};
 
 #[test]
@@ -26,6 +26,25 @@ fn only_a_missing_or_different_part_proves_a_removal() {
         fs::remove_file(&path).unwrap();
         engine.check_files().unwrap();
         assert_eq!(engine.removal(), Some(&*format!("{} is missing", path.display())));
+    }
+}
+
+#[test]
+fn a_deleted_table_or_manifest_proves_a_removal() {
+    for kind in [".sst", "MANIFEST"] {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = open(directory.path());
+        put(&engine, "a");
+        engine.flush();
+        assert_eq!((engine.check_files(), engine.removal()), (Ok(()), None));
+        for file in fs::read_dir(directory.path().join("db")).unwrap().flatten() {
+            if file.file_name().to_string_lossy().contains(kind) {
+                fs::remove_file(file.path()).unwrap();
+            }
+        }
+        (0..CHECKS_PER_LISTING).for_each(|_| engine.check_files().unwrap());
+        assert!(engine.removal().unwrap().contains(kind));
+        assert_eq!(keys(&engine), ["a"]);
     }
 }
 
