@@ -176,7 +176,9 @@ impl Waiter {
 /// Records the first failure. Later ones are its consequences.
 fn report(failure: &watch::Sender<Option<String>>, error: &latitude_storage::Error) {
     let advice = match error.kind {
-        latitude_storage::Kind::Corrupt => ". Replace the store as after a lost disk",
+        latitude_storage::Kind::Corrupt => {
+            ". Keep the store, and replace it only if the node cannot repair it"
+        }
         _ => "",
     };
     failure.send_modify(|first| {
