@@ -1,4 +1,4 @@
-//! Which node leads while the preferred one has a fault.
+//! Leader transfers away from a full, slow or starved node, and back after its recovery.
 
 use std::time::Duration;
 

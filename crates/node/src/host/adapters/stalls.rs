@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use crate::host::ports::StallMeter;
 
 const SLEEP: Duration = Duration::from_millis(100);
-/// A shorter delay may come from the node's own load: a CPU quota stops a busy process for the rest of its period,
-/// which is 100 ms by default.
+/// A shorter delay may come from the node's own load: a CPU quota stops a busy process until the quota's period ends.
+/// The default period on Linux is 100 ms.
 const STALL_MIN: Duration = Duration::from_millis(100);
 
 /// A thread that only sleeps. It ends after this value is dropped.
