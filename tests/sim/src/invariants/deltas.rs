@@ -80,6 +80,14 @@ impl Disk {
         by_key.or((!self.bases.contains_key(&delta.range)).then_some(delta.range))
     }
 
+    /// Selects the deltas that belong to a range on this host. Only a delta in the range's span costs a search of all bases.
+    pub(crate) fn in_range(&self, range: RangeId) -> impl Fn(&Delta) -> bool {
+        let base = self.base(range);
+        move |delta| {
+            base.is_none_or(|base| base.has_key_of(delta)) && self.range_of(delta) == Some(range)
+        }
+    }
+
     /// Another range whose base on this host overlaps this range.
     pub(crate) fn overlap(&self, meta: &RangeMeta) -> Option<RangeId> {
         let mut others = self

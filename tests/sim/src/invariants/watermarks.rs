@@ -87,9 +87,9 @@ fn lacks(
     deltas: &Deltas,
 ) -> Option<Violation> {
     let disk = deltas.disk(host)?;
-    let mut of_range =
-        deltas.accepted(origin, from, to).filter(|delta| disk.range_of(delta) == Some(range));
-    let lacked = of_range.find(|delta| !disk.has(delta))?;
+    let is_in_range = disk.in_range(range);
+    let lacked =
+        deltas.accepted(origin, from, to).find(|delta| is_in_range(delta) && !disk.has(delta))?;
     Some(Check::Held.found(format!(
         "the watermark of {origin} in {range} is {to}, but the node lacks the local write at {}",
         lacked.origin_ts
