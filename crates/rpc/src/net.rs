@@ -219,6 +219,21 @@ pub trait Net: Send + Sync + 'static {
     /// Opens a connection to `host:port`.
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>>;
 
+    /// Opens a connection to `host:port` that passes bytes unchanged, below any encryption.
+    fn dial_plain(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
+        self.dial(address)
+    }
+
+    /// Adds this network's encryption to a plain connection, and verifies that its other end is `host:port`. Unlike
+    /// [`Net::dial`], it never falls back to plaintext.
+    fn secure(
+        &self,
+        _address: &str,
+        plain: Connection,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        Box::pin(async { Ok(plain) })
+    }
+
     /// Listens on `host:port`. Also returns the actual address, for port 0.
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>>;
 
@@ -340,6 +355,15 @@ impl Net for Tcp {
             let stream = tokio::net::TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             Ok(Connection::new(Plain { stream, is_first: true }))
+        })
+    }
+
+    fn dial_plain(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
+        let address = address.to_string();
+        Box::pin(async move {
+            let stream = tokio::net::TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            Ok(Connection::new(stream))
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use futures::future::BoxFuture;
-use latitude_rpc::net::{CertificateExpiry, Connection, Incoming, Net, Tcp};
+use latitude_rpc::net::{CertificateExpiry, Connection, Incoming, Io, Net, Tcp};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::verify_server_name;
@@ -127,23 +127,45 @@ impl std::fmt::Debug for Tls {
     }
 }
 
+/// Runs the client's side of the handshake on `socket`, and verifies that the other end is `name`.
+async fn handshake(
+    inner: Arc<Inner>,
+    name: ServerName<'static>,
+    socket: impl Io,
+) -> io::Result<Connection> {
+    let configs = inner.reloader.configs();
+    let connector = TlsConnector::from(Arc::clone(&configs.client));
+    let stream = connector.connect(name.clone(), socket).await?;
+    Ok(Connection::new(Stream::new(stream, inner, Some(name), configs)))
+}
+
 impl Net for Tls {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
         let (inner, address) = (Arc::clone(&self.inner), address.to_owned());
         Box::pin(async move {
             let name = server_name(&address)?;
-            let configs = inner.reloader.configs();
-            let connector = TlsConnector::from(Arc::clone(&configs.client));
             let stream = TcpStream::connect(&address).await?;
             stream.set_nodelay(true)?;
-            match connector.connect(name.clone(), stream).await {
-                Ok(stream) => Ok(Connection::new(Stream::new(stream, inner, Some(name), configs))),
+            match handshake(Arc::clone(&inner), name, stream).await {
                 Err(error) if inner.allow_plaintext && is_plaintext(&error) => {
                     Tcp.dial(&address).await
                 }
-                Err(error) => Err(explained(error)),
+                outcome => outcome.map_err(explained),
             }
         })
+    }
+
+    fn dial_plain(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
+        Tcp.dial_plain(address)
+    }
+
+    fn secure(
+        &self,
+        address: &str,
+        plain: Connection,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        let (inner, name) = (Arc::clone(&self.inner), server_name(address));
+        Box::pin(async move { handshake(inner, name?, plain).await.map_err(explained) })
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {

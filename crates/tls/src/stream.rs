@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use latitude_rpc::net::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
@@ -18,8 +18,8 @@ use crate::reload::CHECK_INTERVAL;
 
 /// A TLS stream that also explains read errors: with TLS 1.3, a client learns only from its first read that
 /// its certificate was rejected.
-pub(crate) struct Stream {
-    io: TlsStream<TcpStream>,
+pub(crate) struct Stream<S> {
+    io: TlsStream<S>,
     inner: Arc<Inner>,
     /// The name that was dialed; `None` for an accepted connection.
     server: Option<ServerName<'static>>,
@@ -29,9 +29,9 @@ pub(crate) struct Stream {
     checked_at: Instant,
 }
 
-impl Stream {
+impl<S: Io> Stream<S> {
     pub(crate) fn new(
-        io: impl Into<TlsStream<TcpStream>>,
+        io: impl Into<TlsStream<S>>,
         inner: Arc<Inner>,
         server: Option<ServerName<'static>>,
         verified_by: Arc<Configs>,
@@ -57,7 +57,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl<S: Io> AsyncRead for Stream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -69,7 +69,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl<S: Io> AsyncWrite for Stream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
