@@ -30,6 +30,7 @@ mod probes;
 mod progress;
 mod queries;
 mod ranges;
+mod relays;
 mod released;
 mod removed_stores;
 mod rolling;

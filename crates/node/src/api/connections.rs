@@ -68,7 +68,24 @@ struct Open {
     next: u64,
     by_number: BTreeMap<u64, Connection>,
     without_slot: BTreeSet<u64>,
+    /// The number of connections to the targets of tunnels.
+    outgoing: usize,
     warned: Option<Instant>,
+}
+
+impl Open {
+    fn count(&self) -> usize {
+        self.by_number.len() + self.outgoing
+    }
+}
+
+/// Counts a connection to the target of a tunnel until it is dropped.
+pub(super) struct Outgoing(Arc<Connections>);
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        self.0.open.lock().outgoing -= 1;
+    }
 }
 
 /// The handle through which request handlers access their connection.
@@ -183,8 +200,7 @@ impl Connections {
 
     /// Admits a connection, unless the node is at its limit and none can be evicted.
     fn admit(self: &Arc<Self>, io: net::Connection) -> Option<GuardedIo> {
-        let is_full = self.open.lock().by_number.len() >= self.open_max;
-        if is_full && !self.evict_oldest("the node has reached its connection limit") {
+        if !self.make_room() {
             return None;
         }
         let mut open = self.open.lock();
@@ -202,12 +218,26 @@ impl Connections {
         })
     }
 
+    /// Counts a connection to the target of a tunnel like one from a peer. `None` if there is no room.
+    pub(super) fn count_outgoing(self: &Arc<Self>) -> Option<Outgoing> {
+        self.make_room().then(|| {
+            self.open.lock().outgoing += 1;
+            Outgoing(Arc::clone(self))
+        })
+    }
+
+    /// Whether one more connection fits, after an eviction if necessary.
+    fn make_room(&self) -> bool {
+        let is_full = self.open.lock().count() >= self.open_max;
+        !is_full || self.evict_oldest("the node has reached its connection limit")
+    }
+
     /// Closes the oldest connection without a slot. Returns `false` if there is none.
     fn evict_oldest(&self, why: &str) -> bool {
         let mut open = self.open.lock();
         if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
             open.warned = Some(Instant::now());
-            tracing::warn!(open = open.by_number.len(), limit = self.open_max, "{why}");
+            tracing::warn!(open = open.count(), limit = self.open_max, "{why}");
         }
         let oldest =
             open.without_slot.pop_first().and_then(|number| open.by_number.remove(&number));
@@ -370,6 +400,18 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
+
+    #[tokio::test]
+    async fn both_sockets_of_a_tunnel_count_towards_the_limit() {
+        let connections = Arc::new(Connections::new(2, 1 << 10));
+        let admit = || connections.admit(net::Connection::new(duplex(64).0));
+        let caller = admit().unwrap();
+        connections.assign_slot(&caller.connection, Caller::Peer).unwrap();
+        let target = connections.count_outgoing().unwrap();
+        assert!(admit().is_none() && connections.count_outgoing().is_none());
+        drop(target);
+        assert!(admit().is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_http1_client_is_closed_only_when_it_stops_reading() {

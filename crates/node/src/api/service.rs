@@ -14,6 +14,7 @@ mod server;
 mod slots;
 pub(crate) mod standby;
 mod stream;
+mod tunnel;
 mod watch;
 
 use std::sync::Arc;

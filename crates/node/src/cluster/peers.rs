@@ -20,6 +20,7 @@ mod messages;
 mod offsets;
 mod ping;
 mod transfer;
+pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ pub(crate) use self::forwarding::Forwarded;
 use self::forwarding::Parked;
 use self::link::{Lane, Link};
 pub(crate) use self::transfer::{PART_LEN_MIN, REPORT_INTERVAL};
+pub(crate) use self::tunnel::TunnelRefusal;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations::Incarnations;
@@ -131,6 +133,7 @@ struct Inner {
     offsets: Mutex<OffsetQuorum>,
     /// When this node's clock last disagreed with the majority.
     last_disagreement: Mutex<Option<Instant>>,
+    relay_budget: tunnel::budget::Budget,
 }
 
 impl Peers {
@@ -164,6 +167,10 @@ impl Peers {
             silences: Mutex::default(),
             offsets: Mutex::default(),
             last_disagreement: Mutex::default(),
+            relay_budget: tunnel::budget::Budget::new(
+                host.config.limits.memory_bytes,
+                host.config.limits.connections_max,
+            ),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -77,7 +77,7 @@ impl ReadMode {
 /// The resource limits of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The memory budget that the other limits were derived from, in bytes. The node only reports it.
+    /// The memory budget that the other limits were derived from, in bytes. Tunnels get an eighth of it.
     pub memory_bytes: u64,
     /// The maximum number of requests in flight.
     pub requests_in_flight_max: usize,

@@ -103,6 +103,9 @@ const GAUGES: &[Reading] = &[
     ("unsent_bytes", "Bytes of replies that clients have not read yet", |at| {
         at.services.connections.unsent_bytes() as u64
     }),
+    ("relayed_directions", "Directions between other nodes that this node relays", |at| {
+        at.services.cluster.peers.relayed_links().len() as u64
+    }),
     ("watches", "Open watches of clients", |at| at.services.connections.watches.count() as u64),
     ("change_buffer_bytes", "Memory of the recent changes that replicas keep for watches", |at| {
         at.services.replicas.shared.change_buffers().bytes() as u64

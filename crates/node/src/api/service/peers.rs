@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::tunnel::Tunnel;
 use super::{Services, connection, exchange, forwarded, status, unsent};
 use crate::cluster::{Cluster, discovery, incarnations};
 use crate::control::bootstrap;
@@ -48,6 +49,24 @@ impl Peer for Services {
         });
         self.host.tasks.spawn("peer connection", peer.serve(incoming, frames));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
+    }
+
+    type TunnelStream = ReceiverStream<Result<pb::Chunk, Status>>;
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<pb::Chunk>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let caller = connection(&request)?.clone();
+        let mut chunks = request.into_inner();
+        let first = chunks.message().await?.unwrap_or_default();
+        let greeting = first.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
+        // Other codes have their own meanings in this call.
+        let from = check_greeting(&self.cluster, &greeting)
+            .map_err(|refusal| Status::permission_denied(refusal.message()))?;
+        let tunnel =
+            Tunnel { cluster: Arc::clone(&self.cluster), caller, from, to: NodeId(first.to_node) };
+        Ok(Response::new(tunnel.open(self, chunks).await?))
     }
 
     async fn identify(

@@ -15,6 +15,7 @@ struct ClassLabels {
 pub(crate) struct Traffic {
     requests: Family<ClassLabels, Counter>,
     frames: Family<ClassLabels, Counter>,
+    pub(crate) relayed_bytes: Counter,
 }
 
 /// The counters of one traffic class. A connection keeps them, so that a frame costs no lookup.
@@ -25,7 +26,11 @@ pub(crate) struct Sent {
 
 impl Traffic {
     pub(super) fn new() -> Self {
-        let traffic = Self { requests: Family::default(), frames: Family::default() };
+        let traffic = Self {
+            requests: Family::default(),
+            frames: Family::default(),
+            relayed_bytes: Counter::default(),
+        };
         // A node without peers exports zeros.
         for class in [Class::Heartbeat, Class::Raft, Class::Bulk, Class::Stream, Class::Forward] {
             traffic.of(class);
@@ -43,6 +48,11 @@ impl Traffic {
             "peer_frames",
             "Frames of requests or replies that this node sent to other nodes",
             self.frames.clone(),
+        );
+        registry.register(
+            "relayed_bytes",
+            "Bytes that this node relayed between other nodes",
+            self.relayed_bytes.clone(),
         );
     }
 
