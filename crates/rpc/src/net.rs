@@ -8,6 +8,8 @@
 //!
 //! Production uses TCP. A simulation substitutes its own network and runs the same code above it.
 
+mod dial;
+pub mod dns;
 mod progress;
 
 use std::fmt;
@@ -26,6 +28,7 @@ use tokio::time::Instant;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+pub use self::dial::{connect, staggered};
 use self::progress::Watchdog;
 pub use self::progress::{Progress, SILENCE_TIMEOUT};
 
@@ -234,6 +237,20 @@ pub trait Net: Send + Sync + 'static {
         Box::pin(async { Ok(plain) })
     }
 
+    /// Lists the addresses behind `host:port`, which may belong to different machines. Never empty.
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
+    }
+
+    /// Like [`Net::dial`], but connects only to `resolved`, a result of [`Net::resolve`] for `host:port`.
+    fn dial_resolved(
+        &self,
+        _address: &str,
+        resolved: &str,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        self.dial(resolved)
+    }
+
     /// Listens on `host:port`. Also returns the actual address, for port 0.
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>>;
 
@@ -294,7 +311,17 @@ pub fn channel(
     address: &str,
     connect_timeout: Duration,
 ) -> Result<Channel, http::Error> {
-    lazy_channel(net, address, connect_timeout, None)
+    lazy_channel(net, address, address, connect_timeout, None)
+}
+
+/// Like [`channel`], but connects only to `resolved`, a result of [`Net::resolve`] for `address`.
+pub fn channel_resolved(
+    net: Arc<dyn Net>,
+    address: &str,
+    resolved: &str,
+    connect_timeout: Duration,
+) -> Result<Channel, http::Error> {
+    lazy_channel(net, address, resolved, connect_timeout, None)
 }
 
 /// Like [`channel`], and also returns the progress of the channel's connections.
@@ -304,19 +331,21 @@ pub fn channel_with_progress(
     connect_timeout: Duration,
 ) -> Result<(Channel, Progress), http::Error> {
     let progress = Progress::default();
-    Ok((lazy_channel(net, address, connect_timeout, Some(progress.clone()))?, progress))
+    Ok((lazy_channel(net, address, address, connect_timeout, Some(progress.clone()))?, progress))
 }
 
 fn lazy_channel(
     net: Arc<dyn Net>,
     address: &str,
+    resolved: &str,
     connect_timeout: Duration,
     progress: Option<Progress>,
 ) -> Result<Channel, http::Error> {
     let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build()?;
     let (address, reset_stream_duration) = (address.to_string(), net.reset_stream_duration());
+    let resolved = resolved.to_string();
     let connector = tower::service_fn(move |_: Uri| {
-        let (dialled, progress) = (net.dial(&address), progress.clone());
+        let (dialled, progress) = (net.dial_resolved(&address, &resolved), progress.clone());
         async move {
             let mut connection = dialled.await?.closing_when_silent();
             if let Some(progress) = progress {
@@ -352,8 +381,7 @@ impl Net for Tcp {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
         let address = address.to_string();
         Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = connect(&address).await?;
             Ok(Connection::new(Plain { stream, is_first: true }))
         })
     }
@@ -361,9 +389,16 @@ impl Net for Tcp {
     fn dial_plain(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
         let address = address.to_string();
         Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = connect(&address).await?;
             Ok(Connection::new(stream))
+        })
+    }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        let address = address.to_string();
+        Box::pin(async move {
+            let addresses = dns::resolve(&address).await?;
+            Ok(addresses.iter().map(ToString::to_string).collect())
         })
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use futures::future::BoxFuture;
-use latitude_rpc::net::{CertificateExpiry, Connection, Incoming, Io, Net, Tcp};
-use tokio::net::{TcpListener, TcpStream};
+use latitude_rpc::net::{CertificateExpiry, Connection, Incoming, Io, Net, Tcp, connect};
+use tokio::net::TcpListener;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -141,14 +141,26 @@ async fn handshake(
 
 impl Net for Tls {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>> {
-        let (inner, address) = (Arc::clone(&self.inner), address.to_owned());
+        self.dial_resolved(address, address)
+    }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        Tcp.resolve(address)
+    }
+
+    fn dial_resolved(
+        &self,
+        address: &str,
+        resolved: &str,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        let (inner, name) = (Arc::clone(&self.inner), server_name(address));
+        let resolved = resolved.to_owned();
         Box::pin(async move {
-            let name = server_name(&address)?;
-            let stream = TcpStream::connect(&address).await?;
-            stream.set_nodelay(true)?;
+            let name = name?;
+            let stream = connect(&resolved).await?;
             match handshake(Arc::clone(&inner), name, stream).await {
                 Err(error) if inner.allow_plaintext && is_plaintext(&error) => {
-                    Tcp.dial(&address).await
+                    Tcp.dial(&resolved).await
                 }
                 outcome => outcome.map_err(explained),
             }

@@ -415,3 +415,25 @@ fn files_that_cannot_be_used_are_named() {
     let error = Files::for_node(Path::new("no-such-directory")).unwrap_err().to_string();
     assert!(error.contains("ca.crt: the file is missing: `latitude certs init`"), "{error}");
 }
+
+#[tokio::test]
+async fn the_name_is_verified_wherever_the_socket_leads() {
+    let authority = Authority::new();
+    let node = authority.node(&CertSpec { hosts: &["all.test"], ..NODE });
+    let address = serve(&node).await;
+    for (name, is_valid) in [("all.test:1", true), ("other.test:1", false)] {
+        assert_eq!(node.dial_resolved(name, &address).await.is_ok(), is_valid);
+        let plain = node.dial_plain(&address).await.unwrap();
+        assert_eq!(node.secure(name, plain).await.is_ok(), is_valid);
+    }
+}
+
+#[tokio::test]
+async fn securing_a_connection_never_falls_back_to_plaintext() {
+    let authority = Authority::new();
+    let lenient = open(&authority.authority(), authority.own(&NODE), true);
+    let address = serve(&Tcp).await;
+    lenient.dial_resolved("all.test:1", &address).await.unwrap();
+    let plain = lenient.dial_plain(&address).await.unwrap();
+    lenient.secure(&address, plain).await.unwrap_err();
+}

@@ -197,6 +197,7 @@ impl Client {
     /// Returns the status of the node at `address` (`host:port`).
     pub async fn status_of(&self, address: &str) -> Result<v1::StatusReply> {
         let link = self.inner.link(address)?;
+        self.inner.transport.wait_for_dns(address).await;
         link.status(opening_timeout(&link)).await.map_err(IntoRead::into_read)
     }
 

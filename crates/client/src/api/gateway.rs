@@ -58,6 +58,7 @@ impl Inner {
     /// A checked link to the node that advertises `address`: to that address, or else to a seed that leads to the node.
     pub(crate) async fn checked_link(&self, address: &str) -> Result<Arc<Link>> {
         let link = self.link(address)?;
+        self.transport.wait_for_dns(address).await;
         let Err(error) = link.hello(opening_timeout(&link)).await else { return Ok(link) };
         let mut seeds = self.seed_links();
         seeds.retain(|seed| seed.node().is_some() && error.reason == Reason::Unreachable);

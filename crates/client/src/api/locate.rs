@@ -14,6 +14,7 @@ use crate::api::client::Inner;
 use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::{race, race_seeds};
 use crate::net::routes::{Route, Target};
+use crate::net::transport::with_dns_warning;
 
 /// How often the timeout of a lookup doubles while all nodes are slow. Other lookups wait for it, so it stays short.
 const DOUBLINGS_MAX: u32 = 2;
@@ -79,7 +80,7 @@ impl Inner {
             let links = self.candidate_links()?;
             let tried: Vec<_> = links.iter().take(3).map(|link| link.address()).collect();
             let message = format!("no reply in time from {}", tried.join(", "));
-            Err(Error::new(Reason::Unreachable, message))
+            Err(Error::new(Reason::Unreachable, with_dns_warning(message, &tried)))
         })
     }
 

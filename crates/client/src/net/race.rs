@@ -11,10 +11,8 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use latitude_rpc::net::staggered;
 use latitude_types::{Error, Result};
-use tokio::time::sleep;
 
 /// How long an attempt runs before the next one starts.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -40,36 +38,13 @@ pub(crate) async fn race_seeds<T>(
     staggered(attempts, FIRST_SEED_HEAD_START, usize::MAX).await
 }
 
-/// Starts one attempt, and `step` more after each head start or failure.
-async fn staggered<T>(
-    attempts: Vec<impl Future<Output = Result<T>>>,
-    head_start: Duration,
-    step: usize,
-) -> Result<T, Vec<Error>> {
-    let mut attempts = attempts.into_iter();
-    let mut in_flight: FuturesUnordered<_> = attempts.next().into_iter().collect();
-    let mut failures = Vec::new();
-    while !in_flight.is_empty() {
-        tokio::select! {
-            biased;
-            Some(ended) = in_flight.next() => match ended {
-                Ok(answer) => return Ok(answer),
-                Err(failure) => failures.push(failure),
-            },
-            () = sleep(head_start), if attempts.len() > 0 => {}
-        }
-        in_flight.extend(attempts.by_ref().take(step));
-    }
-    Err(failures)
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
 
     use futures::future::BoxFuture;
     use latitude_types::Reason;
-    use tokio::time::Instant;
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 

@@ -49,6 +49,12 @@ impl Transport {
         }
     }
 
+    /// Waits until the address has been resolved once, before a call whose only attempt is shorter than a slow
+    /// lookup. The call reports any failure.
+    pub(crate) async fn wait_for_dns(&self, address: &str) {
+        drop(tokio::time::timeout(self.timeout, self.net.resolve(address)).await);
+    }
+
     /// A channel that connects through `dialer` when it is first used.
     pub(crate) fn channel(&self, dialer: Arc<dyn Net>, address: &str) -> Result<Channel> {
         if may_hold_password(address) {
@@ -76,6 +82,14 @@ impl Transport {
             header.map_err(|_| invalid("the login token contains invalid characters"))?;
         header.set_sensitive(true);
         Ok(Some(header))
+    }
+}
+
+/// Extends the message of a timeout, if DNS may be its cause.
+pub(crate) fn with_dns_warning(message: String, addresses: &[&str]) -> String {
+    match addresses.iter().copied().find_map(net::dns::warning) {
+        Some(warning) => format!("{message} ({warning})"),
+        None => message,
     }
 }
 

@@ -73,6 +73,7 @@ pub(crate) fn status(
 /// The safety warnings for an operator.
 pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
     let mut warnings = auth.host.net.warnings(&auth.host.listens_on);
+    warnings.extend(latitude_rpc::net::dns::warnings());
     warnings.extend(expiry::warning(auth));
     warnings.extend(auth.cluster.distance_warning());
     warnings.extend(unfinished_upgrade(&auth.cluster));

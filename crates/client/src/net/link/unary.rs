@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Contact, Link, Shared, client};
 use crate::net::connection::Connection;
-use crate::net::transport::Channel;
+use crate::net::transport::{Channel, with_dns_warning};
 
 /// The round-trip time is the minimum of this many recent samples.
 const ROUND_TRIPS_KEPT: usize = 8;
@@ -127,6 +127,7 @@ impl Shared {
         self.round_trips.lock().clear();
         let waited = Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000);
         let message = format!("{} did not reply within {waited:?}", self.address);
+        let message = with_dns_warning(message, &[self.address.as_str()]);
         Err(Error::unknown(Reason::Unreachable, message))
     }
 
