@@ -10,6 +10,7 @@ pub(crate) mod catalog;
 pub(crate) mod discovery;
 pub(crate) mod identity;
 pub(crate) mod incarnations;
+pub(crate) mod join_list;
 pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod lost;

@@ -4,18 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use latitude_rpc::pb::peer as pb;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_rpc::{error_from_status, net};
 use latitude_types::NodeId;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::Cluster;
+use crate::cluster::identity::Membership;
+use crate::cluster::join_list::{self, Seed};
 use crate::cluster::liveness::round_trip_planned;
 use crate::cluster::peers::{address_from, region_addresses};
 use crate::cluster::wall_clock;
 use crate::host::Host;
+use crate::host::log_throttle::LogThrottle;
 
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
@@ -42,16 +46,6 @@ pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
     reply
 }
 
-pub(crate) async fn identify_peer(host: &Host, address: &str) -> Result<pb::IdentifyReply, String> {
-    let mut client = unary_peer(host, address)?;
-    let limit = call_timeout(host);
-    let reply = timeout(limit, client.identify(pb::IdentifyRequest {})).await;
-    reply
-        .map_err(|_| format!("no reply within {limit:?}"))?
-        .map(tonic::Response::into_inner)
-        .map_err(|status| cause_of(&status))
-}
-
 /// Why a call failed: the other node's message, or else the innermost cause, without the wrappers of the gRPC library.
 pub(crate) fn cause_of(status: &tonic::Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
@@ -59,24 +53,36 @@ pub(crate) fn cause_of(status: &tonic::Status) -> String {
 }
 
 /// Polls the join list for the addresses of peers while any peer is unreachable. If all nodes restarted at
-/// new addresses, no record has them.
+/// new addresses, no record has them. Also logs the problems of DNS.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let Some(membership) = cluster.membership() else { return };
+    let logged = LogThrottle::default();
     loop {
-        for address in &cluster.host.config.join {
+        for entry in &cluster.host.config.join {
             if cluster.all_are_live() {
                 break;
             }
-            let Ok(identity) = identify_peer(&cluster.host, address).await else { continue };
-            let node = NodeId(identity.node);
-            let is_of_cluster = identity.cluster_id == membership.cluster.id.0.as_slice();
-            if is_of_cluster && node != membership.node && !cluster.is_live(node) {
-                cluster
-                    .peers
-                    .found(node, address_from(&identity.address, &identity.region_addresses));
+            let seeds = join_list::seeds(&cluster.host, entry).await.unwrap_or_default();
+            let checks: Vec<_> =
+                seeds.iter().map(|seed| check_seed(&cluster, membership, seed)).collect();
+            join_all(checks).await;
+        }
+        for warning in net::dns::warnings() {
+            if logged.should_log(warning.clone()) {
+                tracing::warn!("{warning}");
             }
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Records the address of the node at `seed`, if it is an unreachable peer.
+async fn check_seed(cluster: &Cluster, membership: &Membership, seed: &Seed) {
+    let Ok(identity) = seed.identify(&cluster.host).await else { return };
+    let node = NodeId(identity.node);
+    let is_of_cluster = identity.cluster_id == membership.cluster.id.0.as_slice();
+    if is_of_cluster && node != membership.node && !cluster.is_live(node) {
+        cluster.peers.found(node, address_from(&identity.address, &identity.region_addresses));
     }
 }
 

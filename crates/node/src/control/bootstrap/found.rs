@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use latitude_directory::{
     Change, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, REGIONS_LEVEL, RangeRecord,
     key as directory_key,
@@ -27,8 +28,9 @@ use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id, record_of};
-use crate::cluster::discovery::{self, call_timeout, cause_of, identify, identify_peer};
+use crate::cluster::discovery::{self, cause_of, identify};
 use crate::cluster::identity::{Membership, Plan};
+use crate::cluster::join_list::{self, Seed};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
 use crate::control::{records, upgrade};
@@ -169,7 +171,7 @@ enum Founder<'a> {
     Here(Box<Plan>),
     /// The node at this address, which is the lowest. So concurrent `init` calls on different nodes found
     /// only one cluster.
-    Elsewhere(String),
+    Elsewhere(Seed),
     /// Another node, which has just made this one a member.
     Adopter(&'a Membership),
 }
@@ -177,30 +179,24 @@ enum Founder<'a> {
 /// Identifies the nodes of the join list and assigns their ids.
 async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'_>, Error> {
     let cluster = &bootstrap.cluster;
-    let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(cluster))];
-    for address in &cluster.host.config.join {
-        let identity = loop {
-            match identify_peer(&cluster.host, address).await {
-                Ok(identity) => break identity,
-                Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => {
-                    let message = format!(
-                        "{address} is unreachable ({error}): start every node of the join list first"
-                    );
-                    return Err(Error::new(Reason::Unreachable, message));
+    let mut found = vec![(Seed::default(), identify(cluster))];
+    // The first lookups run together, because each may take seconds.
+    let entries = &cluster.host.config.join;
+    let lookups: Vec<_> = entries.iter().map(|entry| cluster.host.net.resolve(entry)).collect();
+    drop(timeout_at(deadline, join_all(lookups)).await);
+    for entry in entries {
+        for (address, identity) in wait_for_founders(&cluster.host, entry, deadline).await? {
+            if !identity.cluster_id.is_empty() {
+                // A concurrent `init` on another node may have adopted this peer, and adopts this node next.
+                if let Some(membership) = adopted(bootstrap, &identity.cluster_id, deadline).await {
+                    return Ok(Founder::Adopter(membership));
                 }
-                Err(_) => sleep(RETRY_INTERVAL).await,
+                let message = format!("the node at {address} already belongs to a cluster");
+                return Err(Error::new(Reason::AlreadyInitialized, message));
             }
-        };
-        if !identity.cluster_id.is_empty() {
-            // A concurrent `init` on another node may have adopted this peer, and adopts this node next.
-            if let Some(membership) = adopted(bootstrap, &identity.cluster_id, deadline).await {
-                return Ok(Founder::Adopter(membership));
+            if found.iter().all(|(_, other)| other.store_id != identity.store_id) {
+                found.push((address, identity));
             }
-            let message = format!("the node at {address} already belongs to a cluster");
-            return Err(Error::new(Reason::AlreadyInitialized, message));
-        }
-        if found.iter().all(|(_, other)| other.store_id != identity.store_id) {
-            found.push((address.clone(), identity));
         }
     }
     // The order of the join list may differ between nodes. The order of addresses does not.
@@ -237,7 +233,26 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
     })))
 }
 
-/// Forwards `init` to the founding node.
+/// Retries until enough nodes behind an entry of the join list have replied.
+async fn wait_for_founders(
+    host: &Host,
+    entry: &str,
+    deadline: Instant,
+) -> Result<Vec<(Seed, pb::IdentifyReply)>, Error> {
+    loop {
+        match join_list::identify_founders(host, entry, deadline).await {
+            Ok(found) => return Ok(found),
+            Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => {
+                let message = format!(
+                    "{entry} is unreachable ({error}): start every node of the join list first"
+                );
+                return Err(Error::new(Reason::Unreachable, message));
+            }
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
 /// Waits briefly for this node to become a member of that cluster.
 async fn adopted<'a>(
     bootstrap: &'a Bootstrap,
@@ -251,15 +266,15 @@ async fn adopted<'a>(
     bootstrap.membership.get().filter(|own| own.cluster.id.0 == cluster_id)
 }
 
+/// Forwards `init` to the founding node.
 async fn init_elsewhere(
     host: &Host,
-    address: &str,
+    address: &Seed,
     deadline: Instant,
 ) -> Result<v1::InitReply, Error> {
     let unreachable =
         |message: String| Error::new(Reason::Unreachable, format!("{address}: {message}"));
-    let channel = latitude_rpc::net::channel(Arc::clone(&host.net), address, call_timeout(host))
-        .map_err(|error| unreachable(error.to_string()))?;
+    let channel = address.channel(host).map_err(unreachable)?;
     let left = deadline.saturating_duration_since(Instant::now());
     let request = v1::InitRequest { timeout_ms: (left.as_millis() as u32).max(1) };
     let mut admin = v1::admin_client::AdminClient::new(channel);

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_rpc::pb::peer as pb;
+use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ADMISSION_TIMEOUT, Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id};
-use crate::cluster::discovery::{self, cause_of, identify, identify_peer};
+use crate::cluster::discovery::{cause_of, identify};
 use crate::cluster::identity::Membership;
+use crate::cluster::join_list::{self, Seed};
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::wall_clock;
 use crate::host::log_throttle::LogThrottle;
@@ -22,30 +24,21 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
         let mut found_cluster = false;
-        for address in &bootstrap.host.config.join {
-            let tried = match identify_peer(&bootstrap.host, address).await {
-                // That node also waits for `init`. It may be this node.
-                Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
-                Ok(identity) => {
-                    found_cluster = true;
-                    wall_clock::join(&bootstrap.host, &identity);
-                    join_through(&bootstrap, address).await
-                }
-                Err(error) => Err(error),
-            };
-            if let Err(error) = tried
-                && started.elapsed() >= QUIET_FOR
-                && failures.should_log((address, error.clone()))
-            {
-                tracing::warn!(
-                    address,
-                    error,
-                    "cannot join a cluster through this address: retrying"
-                );
-            }
-            // Do not try another member: it may not know of the admission yet.
+        for entry in &bootstrap.host.config.join {
+            let failed = try_entry(&bootstrap, entry, &mut found_cluster).await;
             if bootstrap.membership.initialized() {
                 return;
+            }
+            for (address, error) in failed {
+                if started.elapsed() >= QUIET_FOR
+                    && failures.should_log((address.clone(), error.clone()))
+                {
+                    tracing::warn!(
+                        address,
+                        error,
+                        "cannot join a cluster through this address: retrying"
+                    );
+                }
             }
         }
         // If no node is in a cluster, an operator must run `latitude init`.
@@ -58,9 +51,47 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Requests admission from the node at `address`, and persists the membership.
-async fn join_through(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
-    let mut client = discovery::unary_peer(&bootstrap.host, address)?;
+/// Tries each address of an entry until this node is a member. Returns the addresses that failed, with their errors.
+async fn try_entry(
+    bootstrap: &Bootstrap,
+    entry: &str,
+    found_cluster: &mut bool,
+) -> Vec<(String, String)> {
+    let seeds = match join_list::seeds(&bootstrap.host, entry).await {
+        Ok(seeds) => seeds,
+        Err(error) => return vec![(entry.to_owned(), error)],
+    };
+    let mut replied: Vec<&Seed> = Vec::new();
+    let mut failed: Vec<(&Seed, String)> = Vec::new();
+    for seed in &seeds {
+        // Do not try another member: it may not know of the admission yet.
+        if bootstrap.membership.initialized() {
+            break;
+        }
+        let identity = seed.identify(&bootstrap.host).await;
+        replied.extend(identity.is_ok().then_some(seed));
+        let tried = match identity {
+            // That node also waits for `init`. It may be this node.
+            Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
+            Ok(identity) => {
+                *found_cluster = true;
+                wall_clock::join(&bootstrap.host, &identity);
+                join_through(bootstrap, seed).await
+            }
+            Err(error) => Err(error),
+        };
+        failed.extend(tried.err().map(|error| (seed, error)));
+    }
+    // Nodes that listen on only one address family need no warning about the other.
+    failed.retain(|(seed, _)| {
+        replied.is_empty() || replied.iter().any(|other| other.is_ipv6() == seed.is_ipv6())
+    });
+    failed.into_iter().map(|(seed, error)| (seed.to_string(), error)).collect()
+}
+
+/// Requests admission from the node at `seed`, and persists the membership.
+async fn join_through(bootstrap: &Bootstrap, seed: &Seed) -> Result<(), String> {
+    let mut client = PeerClient::new(seed.channel(&bootstrap.host)?);
     let request = client.join(pb::JoinRequest {
         who: Some(identify(&bootstrap.cluster)),
         feature_level: latitude_directory::LEVEL,
