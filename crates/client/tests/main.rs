@@ -8,6 +8,7 @@ mod entries;
 mod layers;
 mod locks;
 mod overload;
+mod replacements;
 mod seeds;
 mod sequential;
 mod sessions;

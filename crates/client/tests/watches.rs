@@ -292,3 +292,14 @@ async fn more_watches_than_one_connection_carries_do_not_block_commands() {
     assert_eq!(watches.as_ref().unwrap().len(), WATCHES);
     assert_eq!(keys.put("k", "v").await.unwrap().attempts, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_continues_after_the_replacement_of_every_node() {
+    let (cluster, keys) = start().await;
+    let (_watch, call) = open(&cluster, keys.watch("")).await;
+    call.repeat(heartbeat());
+    cluster.replace_nodes("eu", crate::replacements::OVERLAP).await;
+    let resumed = timeout(MINUTE, cluster.next_watch()).await.unwrap();
+    assert!(!NODES.contains(&resumed.node));
+    assert_eq!(resumed.request.position, "a");
+}

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::api::admin::Admin;
 use crate::api::keyspace::Keyspace;
+use crate::api::refresh::NodePoller;
 use crate::api::run::{Budget, RetryBudget};
 use crate::model::session::Session;
 use crate::net::connection::OwnCluster;
@@ -167,31 +168,6 @@ impl Client {
         let mut backoff_cause = self.inner.backoff_cause.subscribe();
         let found = backoff_cause.wait_for(Option::is_some).await.map(|found| found.clone());
         found.ok().flatten().expect("the client owns the sender, and the value is an error")
-    }
-
-    /// Refreshes the cached routes of a keyspace in the background, if they are old.
-    pub(crate) fn refresh_routes(&self, keyspace: &str) {
-        if !self.inner.routes.lock().is_due(keyspace) {
-            return;
-        }
-        let (client, keyspace) = (Arc::downgrade(&self.inner), keyspace.to_string());
-        tokio::spawn(async move {
-            let Some(client) = client.upgrade() else { return };
-            let Some(link) =
-                client.candidate_links().ok().and_then(|links| links.into_iter().next())
-            else {
-                return;
-            };
-            let request = v1::LocateRequest {
-                keyspace: keyspace.clone(),
-                region: client.region.clone(),
-                ..v1::LocateRequest::default()
-            };
-            // On failure, the cached routes stay in use until an error invalidates them.
-            if let Ok(reply) = link.locate(request, attempt_timeout(&link, 0)).await {
-                let _ = client.routes.lock().refresh(&keyspace, reply);
-            }
-        });
     }
 
     /// Returns the status of the node at `address` (`host:port`).
@@ -378,7 +354,7 @@ impl Builder {
             None => system_rng(),
         };
         let ids = Arc::new(Ids::new(ClientId(rng.random()), self.random_seed.is_some()));
-        let inner = Inner {
+        let inner = Arc::new_cyclic(|inner| Inner {
             seeds: self.seeds,
             region: self.region,
             timeout: self.timeout,
@@ -401,8 +377,9 @@ impl Builder {
             lookup_timeouts: AtomicU32::new(0),
             routes_updated: tokio::sync::Notify::new(),
             backoff_cause: tokio::sync::watch::Sender::new(None),
-        };
-        Client { inner: Arc::new(inner), session: Some(Session::client_default()) }
+            node_poller: Mutex::new(NodePoller::new(Weak::clone(inner))),
+        });
+        Client { inner, session: Some(Session::client_default()) }
     }
 }
 
@@ -440,6 +417,7 @@ pub(crate) struct Inner {
     pub(crate) routes_updated: tokio::sync::Notify,
     /// The error that caused the latest backoff.
     pub(crate) backoff_cause: tokio::sync::watch::Sender<Option<Error>>,
+    pub(super) node_poller: Mutex<NodePoller>,
 }
 
 impl fmt::Debug for Inner {
@@ -476,6 +454,11 @@ impl Inner {
 
     pub(crate) fn link_if_started(&self, address: &str) -> Option<Arc<Link>> {
         self.links.lock().get(address).cloned()
+    }
+
+    /// Drops the link to an address, with its measurements. Calls in flight keep it.
+    pub(crate) fn forget_link(&self, address: &str) {
+        self.links.lock().remove(address);
     }
 
     pub(crate) fn seed_links(&self) -> Vec<Arc<Link>> {

@@ -48,7 +48,12 @@ impl Keyspace {
         let mut failed = None;
         while let Ok(taken) = timeout_at(deadline, self.try_take(&request, &mut failed)).await {
             last = match taken {
-                Ok(reply) => return Ok(reply.into()),
+                Ok(reply) => {
+                    // A client that only takes tokens looks up no range, and would know only its seeds.
+                    self.client().inner.routes.lock().add_keyspace(self.name());
+                    self.client().inner.node_poller.lock().start();
+                    return Ok(reply.into());
+                }
                 Err(error) => error,
             };
             let is_down =

@@ -117,6 +117,7 @@ impl Inner {
             let reply = link.locate(request, timeout).await?;
             let reached = reply.ranges.last().and_then(|range| range.end.clone());
             self.routes.lock().learn(keyspace, reply)?;
+            self.node_poller.lock().start();
             self.check_alias(link);
             if link.round_trip().is_some_and(|round_trip| round_trip <= NEIGHBOUR_ROUND_TRIP) {
                 self.routes.lock().neighbour = link.node();

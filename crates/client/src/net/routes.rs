@@ -84,6 +84,8 @@ pub(crate) struct Place {
 pub(crate) struct Routes {
     keyspaces: BTreeMap<String, Ranges>,
     nodes: BTreeMap<NodeId, Place>,
+    /// The highest directory version of any list of nodes.
+    nodes_version: u64,
     /// A node that has replied quickly. Its region counts for a client that names none.
     pub(crate) neighbour: Option<NodeId>,
     relays_paused_at: Option<Instant>,
@@ -165,10 +167,7 @@ impl Routes {
     pub(crate) fn learn(&mut self, keyspace: &str, reply: v1::LocateReply) -> Result<()> {
         let id = KeyspaceId(reply.keyspace_id);
         let default_level = Option::<Level>::from_wire(reply.default_level)?;
-        for node in reply.nodes {
-            let place = Place { address: node.address, region: node.region };
-            self.nodes.insert(NodeId(node.node), place);
-        }
+        self.learn_nodes(reply.nodes, reply.version);
         let ranges = self.keyspaces.entry(keyspace.to_string()).or_default();
         if ranges.id != id {
             *ranges = Ranges { id, ..Ranges::default() };
@@ -210,6 +209,40 @@ impl Routes {
             ranges.by_start.insert(route.start.clone(), Arc::new(route));
         }
         Ok(())
+    }
+
+    /// Stores the nodes of a reply. Unless the reply is old, it also evicts all other nodes and their ranges.
+    ///
+    /// An old reply still adds nodes, because the version can fall in a recovery of the cluster.
+    pub(crate) fn learn_nodes(&mut self, nodes: Vec<v1::NodeLocation>, version: u64) {
+        let place = |node: v1::NodeLocation| {
+            (NodeId(node.node), Place { address: node.address, region: node.region })
+        };
+        let listed: BTreeMap<_, _> = nodes.into_iter().map(place).collect();
+        if version == 0 || version < self.nodes_version || listed.is_empty() {
+            self.nodes.extend(listed);
+            return;
+        }
+        for removed in self.nodes.keys().filter(|node| !listed.contains_key(node)) {
+            for ranges in self.keyspaces.values_mut() {
+                ranges.by_start.retain(|_, route| !route.replicas.contains(removed));
+            }
+        }
+        (self.nodes, self.nodes_version) = (listed, version);
+    }
+
+    /// Records that the client uses a keyspace.
+    pub(crate) fn add_keyspace(&mut self, keyspace: &str) {
+        if !self.keyspaces.contains_key(keyspace) {
+            self.keyspaces.insert(keyspace.to_string(), Ranges::default());
+        }
+    }
+
+    /// A keyspace that the client can probably look up. Even turns select those that it has used. Odd turns select
+    /// `default`, which always exists but may be forbidden.
+    pub(crate) fn keyspace_in_turn(&self, turn: usize) -> String {
+        let used = self.keyspaces.keys().nth(turn / 2 % self.keyspaces.len().max(1));
+        used.filter(|_| turn.is_multiple_of(2)).map_or("default", String::as_str).to_string()
     }
 
     /// Sets the cached leader of a range, or clears it with `None`.
@@ -382,6 +415,22 @@ mod tests {
         routes.learn("k", located).unwrap();
         let route = routes.find("k", &at("a")).unwrap();
         assert_eq!((&route.replicas[..], route.leader), (&[NodeId(3)][..], None));
+    }
+
+    #[test]
+    fn only_a_current_reply_removes_a_node_and_its_ranges() {
+        let nodes = |ids: [u32; 3]| {
+            ids.map(|node| v1::NodeLocation { node, ..Default::default() }).to_vec()
+        };
+        let mut routes = Routes::default();
+        routes.learn_nodes(nodes([1, 2, 3]), 7);
+        routes.learn("k", reply(16, vec![range(1, 1, "", None)])).unwrap();
+        for (version, is_kept) in [(0, true), (6, true), (8, false)] {
+            routes.learn_nodes(nodes([2, 3, 4]), version);
+            assert!(routes.place(NodeId(4)).is_some());
+            assert_eq!(routes.place(NodeId(1)).is_some(), is_kept);
+            assert_eq!(id(&routes, &at("a")).is_some(), is_kept);
+        }
     }
 
     #[test]

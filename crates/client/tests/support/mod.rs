@@ -91,6 +91,10 @@ struct State {
     streams: usize,
     reports_progress: bool,
     locates: usize,
+    /// The number of times that all nodes were replaced.
+    replacements: u32,
+    /// The error for the lookups of each keyspace.
+    locate_failures: BTreeMap<String, Error>,
     clock_ms: u64,
     admin_calls: Vec<(u32, &'static str)>,
     admin_failures: BTreeMap<u32, Status>,
@@ -116,6 +120,10 @@ pub(crate) struct Cluster {
 }
 
 pub(crate) const NODES: [u32; 3] = [1, 2, 3];
+
+fn members(replacements: u32) -> [u32; 3] {
+    NODES.map(|node| node + 3 * replacements)
+}
 
 pub(crate) fn address(node: u32) -> String {
     format!("n{node}:7400")
@@ -151,6 +159,26 @@ impl Cluster {
             .add_service(v1::limiter_server::LimiterServer::new(limiter::FakeLimiter))
             .add_service(AdminServer::new(admin));
         tokio::spawn(server.serve_with_incoming(incoming));
+    }
+
+    /// Moves everything to three new nodes in `region`. The old ones stop after `overlap`.
+    pub(crate) async fn replace_nodes(&self, region: &'static str, overlap: Duration) {
+        let before = self.state.lock().unwrap().replacements;
+        for node in members(before + 1) {
+            self.serve(node).await;
+            self.place(node, region, Duration::ZERO);
+            self.set_leader(node);
+        }
+        self.state.lock().unwrap().replacements += 1;
+        tokio::time::sleep(overlap).await;
+        for node in members(before) {
+            self.net.refuse(&address(node));
+        }
+    }
+
+    pub(crate) fn fail_locates(&self, keyspace: &str, reason: Reason) {
+        let error = Error::new(reason, "the lookup is rejected");
+        self.state.lock().unwrap().locate_failures.insert(keyspace.into(), error);
     }
 
     /// A client with n1 and n2 as its seeds.
@@ -636,6 +664,10 @@ impl Latitude for FakeNode {
         let request = request.into_inner();
         let mut state = self.cluster.state.lock().unwrap();
         state.locates += 1;
+        if let Some(error) = state.locate_failures.get(&request.keyspace) {
+            return Err(status_from_error(error));
+        }
+        let members = members(state.replacements);
         state.check_keyspace(&request.keyspace).map_err(|error| status_from_error(&error))?;
         let above_start =
             |range: &&FakeRange| range.end.is_none_or(|end| *request.start < *end.as_bytes());
@@ -644,11 +676,11 @@ impl Latitude for FakeNode {
             epoch: 1,
             start: range.start.into(),
             end: range.end.map(Into::into),
-            nodes: NODES.to_vec(),
+            nodes: members.to_vec(),
             leader: range.leader,
             relays: Vec::new(),
         });
-        let nodes = NODES.map(|node| v1::NodeLocation {
+        let nodes = members.map(|node| v1::NodeLocation {
             node,
             address: address(node),
             region: state.regions.get(&node).copied().unwrap_or("eu").into(),
@@ -659,7 +691,7 @@ impl Latitude for FakeNode {
             default_level: v1::Level::Strict as i32,
             ranges: ranges.collect(),
             nodes: nodes.to_vec(),
-            version: 0,
+            version: state.replacements.into(),
         }))
     }
 }
