@@ -175,6 +175,7 @@ async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()>
     // The command does not wait for a node that is down, and names the remedy.
     let (_, advice) = cli.exits(3, &format!("admin node decommission {node}")).await?;
     ensure!(advice.contains(&format!("`latitude admin node forget {node}`")), "{advice}");
+    ensure!(advice.contains(&format!("new URLs if theirs name {node} (127.")), "{advice}");
     let third = absent.returns_at(Single::free_address()?).await?;
     let status = absent.announced(&third).await?;
     ensure!(status.state() == NodeState::Leaving, "{status:?}");

@@ -125,6 +125,11 @@ async fn decommission(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let mut status = admin.set_node(node, NodeState::Leaving).await?;
+    output.note(&format!(
+        "warning: Python, TypeScript and Go clients use only the nodes in their URLs: give them new URLs if theirs \
+         name {node} ({})",
+        status.address
+    ))?;
     let begun = Instant::now();
     let (mut held, mut since) = (u32::MAX, begun);
     while status.state() == NodeState::Leaving {
