@@ -32,7 +32,9 @@ func dial(t *target, address string) (*connection, *pb.Error) {
 	if t.tls != nil {
 		security = credentials.NewTLS(t.tls.config())
 	}
-	conn, err := grpc.NewClient("passthrough:///"+address,
+	// With its own resolver, gRPC tries all addresses of a name, 250 ms apart.
+	conn, err := grpc.NewClient("dns:///"+address,
+		grpc.WithDisableServiceConfig(),
 		grpc.WithTransportCredentials(security),
 		grpc.WithNoProxy(),
 		grpc.WithInitialWindowSize(windowBytes),
