@@ -153,8 +153,9 @@ proptest! {
     }
 }
 
-/// The number of histories of one type that fail under a wrong rule. The histories are the same in every run.
-fn wrong(rule: Rule, value_type: ValueType) -> u32 {
+/// The number of histories of one type that fail under a wrong rule, up to `enough`. The histories are the same in
+/// every run.
+fn wrong(rule: Rule, value_type: ValueType, enough: usize) -> usize {
     let mut runner = TestRunner::deterministic();
     // The bounds below were found without seals.
     let strategy = steps(Seals::No);
@@ -163,7 +164,7 @@ fn wrong(rule: Rule, value_type: ValueType) -> u32 {
             strategy.new_tree(&mut runner).expect("no step is rejected").current();
         World::run(rule, value_type, admitted, &steps).is_err()
     };
-    (0..HISTORIES_PER_WRONG_RULE).map(run).filter(|wrong| *wrong).count() as u32
+    (0..HISTORIES_PER_WRONG_RULE).map(run).filter(|wrong| *wrong).take(enough).count()
 }
 
 /// Each wrong horizon must fail at least this many of 600 histories, which is half of the number when this
@@ -182,8 +183,7 @@ fn the_model_detects_wrong_horizons() {
         (Rule::WithoutGcMetadata, ValueType::Set, 228),
     ];
     for (rule, value_type, at_least) in cases {
-        let found = wrong(rule, value_type);
-        println!("{rule:?} on {value_type}: {found} of {HISTORIES_PER_WRONG_RULE}");
+        let found = wrong(rule, value_type, at_least);
         assert!(found >= at_least, "{rule:?} on {value_type}: {found}, expected {at_least}");
     }
 }

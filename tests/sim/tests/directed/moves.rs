@@ -69,7 +69,9 @@ fn workload() -> Workload {
 
 /// Moves this many replicas, one after the other, and calls `inject` every half second. Returns a summary.
 fn run(seed: u64, nodes: u32, times: usize, mut inject: impl FnMut(&mut Cluster, u32)) -> String {
-    let mut cluster = Cluster::new(Layout { nodes, ..Layout::coarse(seed) });
+    let tick = Duration::from_millis(10);
+    let layout = Layout { nodes, tick, near: (tick, 2 * tick), ..Layout::three_regions(seed) };
+    let mut cluster = Cluster::new(layout);
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
     cluster.run_for(Duration::from_secs(5)).unwrap();

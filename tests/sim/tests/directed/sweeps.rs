@@ -17,7 +17,7 @@ const ADDS: i64 = 20;
 
 /// Long ticks make idle minutes cheap.
 fn layout(seed: u64) -> Layout {
-    let tick = Duration::from_millis(10);
+    let tick = Duration::from_millis(40);
     Layout { tick, near: (tick, tick), ..Layout::three_regions(seed) }
 }
 

@@ -44,7 +44,10 @@ fn done(cluster: &mut Cluster, background: Vec<Pending<Result<usize>>>) -> usize
         background.iter().all(|client| !client.is_ready()),
         "the background load ended before the measurement"
     );
-    cluster.run_for(2 * LASTS).unwrap();
+    let deadline = cluster.now() + 2 * LASTS;
+    while cluster.now() < deadline && !background.iter().all(Pending::is_ready) {
+        cluster.step().unwrap();
+    }
     background
         .into_iter()
         .map(|client| client.take().expect("the client has finished").unwrap())
