@@ -64,6 +64,8 @@ impl Fixture {
 
     /// Starts a cluster with the settings of `configure`. Waits for its [`turn`].
     ///
+    /// Detours are off unless `configure` enables them, so that a cut of one link has its effect.
+    ///
     /// # Errors
     /// If the cluster does not start.
     pub async fn start(
@@ -72,7 +74,7 @@ impl Fixture {
     ) -> Result<Self> {
         let turn = turn().await;
         let dir = RunDir::new(name)?;
-        let builder = ClusterBuilder::new(binary()?, dir.path());
+        let builder = ClusterBuilder::new(binary()?, dir.path()).detours("off");
         let cluster = configure(builder).start().await?;
         Ok(Self { cluster, dir, _turn: turn })
     }

@@ -160,6 +160,12 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets `--detours` through its variable, which older releases ignore.
+    #[must_use]
+    pub fn detours(self, setting: &str) -> Self {
+        self.env("LATITUDE_DETOURS", setting)
+    }
+
     /// Sets the time limit of the whole start; two minutes by default.
     #[must_use]
     pub fn start_within(mut self, limit: Duration) -> Self {

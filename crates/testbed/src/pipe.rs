@@ -145,6 +145,7 @@ async fn write_loop(
         let jitter_share = rng.random();
         match item {
             Item::Chunk(chunk) => {
+                shaper.wait_until_carried(chunk.bytes.len()).await;
                 shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
                 if !deliver(&mut shaper, &chunk, jitter_share, &receiver).await? {
                     break;

@@ -202,6 +202,16 @@ impl Wan {
         self.ways(from, to).into_iter().for_each(Way::cut);
     }
 
+    /// Cuts the connections that `from` opens to `to`. Those that `to` opens keep working.
+    pub fn add_firewall(&self, from: &str, to: &str) {
+        self.links_from(from, to).into_iter().for_each(Link::cut);
+    }
+
+    /// [Drops large packets](Way::drop_large_packets) in both directions between two regions.
+    pub fn drop_large_packets(&self, a: &str, b: &str) {
+        self.ways(a, b).into_iter().chain(self.ways(b, a)).for_each(Way::drop_large_packets);
+    }
+
     /// Heals both directions between two regions.
     pub fn heal(&self, a: &str, b: &str) {
         for way in self.ways(a, b).into_iter().chain(self.ways(b, a)) {

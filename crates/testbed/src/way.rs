@@ -15,6 +15,9 @@ use tokio::time::Instant;
 
 use crate::line::{Bandwidth, Line};
 
+/// The largest read that passes a direction which drops large packets, in bytes.
+const PACKET_MAX: usize = 1_400;
+
 /// A handle of one direction of a link. Its settings can change while bytes are in flight.
 #[derive(Clone, Debug)]
 pub struct Way(Arc<State>);
@@ -45,6 +48,7 @@ struct Shape {
     /// Zero for none.
     jitter: Duration,
     cut: bool,
+    drops_large_packets: bool,
     /// The end of the last cut. `None` if never cut.
     healed_at: Option<Instant>,
 }
@@ -78,8 +82,13 @@ pub(crate) struct Shaper {
 
 impl Way {
     pub(crate) fn new(line: Line) -> Self {
-        let shape =
-            Shape { latency: Duration::ZERO, jitter: Duration::ZERO, cut: false, healed_at: None };
+        let shape = Shape {
+            latency: Duration::ZERO,
+            jitter: Duration::ZERO,
+            cut: false,
+            drops_large_packets: false,
+            healed_at: None,
+        };
         Self(Arc::new(State {
             line,
             shape: watch::Sender::new(shape),
@@ -119,14 +128,22 @@ impl Way {
         self.0.shape.send_modify(|shape| shape.cut = true);
     }
 
-    /// Ends a cut. Buffered bytes arrive one latency from now. Does nothing if this direction is not cut.
+    /// Drops large packets until the heal, as a link with a wrong MTU does. A connection stalls when it sends more
+    /// than 1,400 bytes at once.
+    pub fn drop_large_packets(&self) {
+        self.0.shape.send_modify(|shape| shape.drops_large_packets = true);
+    }
+
+    /// Ends a cut, and the loss of large packets. Buffered bytes arrive one latency from now. Does nothing if this
+    /// direction has neither fault.
     pub fn heal(&self) {
         self.0.shape.send_if_modified(|shape| {
-            let was_cut = std::mem::replace(&mut shape.cut, false);
-            if was_cut {
+            let was_broken = shape.cut || shape.drops_large_packets;
+            if was_broken {
+                (shape.cut, shape.drops_large_packets) = (false, false);
                 shape.healed_at = Some(Instant::now());
             }
-            was_cut
+            was_broken
         });
     }
 
@@ -167,6 +184,13 @@ impl Shaper {
     /// Counts bytes read from a sender.
     pub(crate) fn count_taken(&self, bytes: usize) {
         self.way.0.taken.fetch_add(bytes as u64, Ordering::Release);
+    }
+
+    /// Waits until this direction carries a packet of this length.
+    pub(crate) async fn wait_until_carried(&mut self, len: usize) {
+        while len > PACKET_MAX && self.shape.borrow_and_update().drops_large_packets {
+            self.change().await;
+        }
     }
 
     /// Waits until data that was sent at `sent_at` arrives. `jitter_share`, in 0..1, is its fraction of the

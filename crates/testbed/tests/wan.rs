@@ -167,3 +167,26 @@ async fn latency_changes_and_resets_affect_only_the_two_regions() {
 async fn an_empty_region_cannot_be_cut() {
     open().await.0.partition(&[EU], &["mars"]);
 }
+
+#[tokio::test]
+async fn a_firewall_stops_only_the_connections_of_one_side() {
+    let (wan, _) = open().await;
+    let mut outgoing = dial(&wan, EU, 1).await;
+    wan.add_firewall(EU, US);
+    expect_no_reply(&mut outgoing).await;
+    dial(&wan, US, 0).await;
+    wan.heal_all();
+    expect_reply(&mut outgoing).await;
+}
+
+#[tokio::test]
+async fn a_large_packet_stalls_only_its_own_connection() {
+    let (wan, _) = open().await;
+    wan.drop_large_packets(EU, US);
+    let mut stalled = dial(&wan, EU, 1).await;
+    stalled.write_all(&[b'?'; 2_000]).await.unwrap();
+    expect_no_reply(&mut stalled).await;
+    dial(&wan, EU, 1).await;
+    wan.heal_all();
+    expect_reply(&mut stalled).await;
+}
