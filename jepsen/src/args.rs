@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use latitude_checker::availability::Relays;
 use latitude_jepsen::Workload;
 use latitude_jepsen::load::RANGES;
 use latitude_jepsen::nemesis::Fault;
@@ -98,6 +99,10 @@ pub(crate) struct Args {
     /// Start all nodes with this binary of an older release; the `upgrade` fault replaces it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub old: Option<PathBuf>,
+    /// The nodes' setting: any, same-regions or off. It decides which partitions they must mask [default: drawn from
+    /// the seed; off with --skip-syncs]
+    #[arg(long, value_name = "MODE", default_value_if("skip_syncs", "true", "off"), conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
+    pub detours: Option<Relays>,
     /// Extra flag for `latitude start`; may be repeated
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, help_heading = "Cluster")]
     pub start_flag: Vec<String>,
@@ -187,6 +192,11 @@ impl Args {
         self
     }
 
+    /// Returns the setting of `--detours`. It uses no generator, so it changes no other choice of a seed.
+    pub(crate) fn relays(&self) -> Relays {
+        self.detours.unwrap_or(Relays::draw(self.seed.unwrap_or_default()))
+    }
+
     /// Returns the selected workloads. A soak run that names none has all.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         match self.workload.is_empty() {
@@ -248,6 +258,15 @@ mod tests {
         let plain = parse("latitude-jepsen");
         assert_eq!(plain.workloads(), [Workload::Mixed]);
         assert!(plain.start_flags().is_empty());
+    }
+
+    #[test]
+    fn the_seed_decides_on_detours_unless_a_flag_does() {
+        let relays = |line: &str| Args::try_parse_from(line.split(' ')).unwrap().relays();
+        assert_eq!(relays("latitude-jepsen --seed 1"), Relays::Any);
+        assert_eq!(relays("latitude-jepsen --seed 3"), Relays::Off);
+        assert_eq!(relays("latitude-jepsen --seed 3 --detours any"), Relays::Any);
+        assert_eq!(relays("latitude-jepsen --seed 1 --skip-syncs"), Relays::Off);
     }
 
     #[test]

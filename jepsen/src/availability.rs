@@ -7,10 +7,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_checker::availability::{Failure, Probe, Promise, Reach, first_key, writes_in_faults};
+use latitude_checker::availability::{
+    Failure, LARGE_PACKETS_MASKED_WITHIN, MASKED_WITHIN, Probe, Promise, Reach, first_key,
+    writes_in_faults,
+};
 use latitude_checker::{Level, Problem};
 use latitude_client::{Error, Reason, Session, wire};
 use latitude_rpc::ToWire;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,6 +29,8 @@ pub(crate) const KEYSPACE: &str = "availability";
 const PAUSE: Duration = Duration::from_millis(50);
 /// The timeout for the calls that prepare the probes.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The length of a value that needs large packets.
+const LARGE_VALUE_LEN: usize = 3_000;
 /// A node owes causal and eventual service only in the ranges of which it is an origin.
 const NOT_AN_ORIGIN: [&str; 2] = ["RANGE_NOT_HERE", "NOT_ORIGIN"];
 
@@ -93,17 +100,27 @@ impl Probes {
     }
 
     /// Probes for `time`, and then until every request is served or late. The fault must last that long.
+    /// If detours must mask it, every node owes the service of a majority.
     pub(crate) async fn during(
         &mut self,
         fault: Fault,
         hit: &[String],
+        is_masked: bool,
         time: Duration,
     ) -> Result<()> {
+        if is_masked {
+            if fault == Fault::LargePackets {
+                self.served_within += LARGE_PACKETS_MASKED_WITHIN - MASKED_WITHIN;
+                self.enlarge_values();
+            }
+            return self.run(time, |_| Some(Reach::Majority)).await;
+        }
         let spared = self.nodes.iter().filter(|node| !hit.contains(&node.name));
         let spared: Vec<u32> = spared.map(|node| node.id).collect();
         let mut ranges = self.ranges.iter().filter(|range| range.keyspace == KEYSPACE);
         // In the other partitions, a leader may keep its quorum although a spared node cannot reach it.
-        let is_clean = !matches!(fault, Fault::Bridge | Fault::Ring | Fault::OneWay);
+        let is_clean =
+            matches!(fault, Fault::Kill | Fault::Pause | Fault::Partition | Fault::LongPartition);
         let is_majority = is_clean && ranges.all(|range| has_quorum(range, &spared));
         let reach = |id| match spared.contains(&id) {
             true if is_majority => Some(Reach::Majority),
@@ -111,6 +128,13 @@ impl Probes {
             false => fault.is_partition().then_some(Reach::Minority),
         };
         self.run(time, reach).await
+    }
+
+    fn enlarge_values(&mut self) {
+        let mut random = SmallRng::seed_from_u64(self.started.elapsed().as_micros() as u64);
+        for probe in &mut self.passed {
+            probe.value = (0..LARGE_VALUE_LEN).map(|_| random.random()).collect();
+        }
     }
 
     /// Returns the result, and the number of writes during the fault. The cluster must have recovered.
@@ -177,8 +201,14 @@ async fn attempt(
     within: Duration,
 ) -> Result<Vec<u8>, Failure> {
     let request = probe.request();
-    let operation =
-        if request.is_write { raw::put(&request.key, "v") } else { raw::get(&request.key) };
+    let operation = match request.is_write {
+        true => wire::command::Operation::Put(wire::Put {
+            key: request.key.into(),
+            value: probe.value.clone().into(),
+            ..wire::Put::default()
+        }),
+        false => raw::get(&request.key),
+    };
     let command = wire::Command {
         level: level.to_wire(),
         token: probe.token.clone().into(),

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use latitude_checker::availability::{Network, Relays};
 use latitude_client::{Client, Net, Tcp, Tls};
 use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, Hosts, RoundTrips, US};
 use tokio::time::Instant;
@@ -26,6 +27,9 @@ pub const REGIONS: [&str; 3] = [EU, US, AP];
 
 /// The size of a store's dedicated disk.
 const DISK_MEGABYTES: u64 = 4_096;
+
+/// The number of links that a relay with 2 GiB of memory can carry. With less, only one link is certain.
+const RELAYED_LINKS_MAX: usize = 6;
 
 /// The configuration of the cluster to start.
 #[derive(Clone, Debug)]
@@ -50,6 +54,8 @@ pub struct ClusterSpec {
     pub preload: Option<PathBuf>,
     /// Injects a bug that the checks must find: all nodes skip their syncs shortly before a power failure.
     pub skips_syncs: bool,
+    /// The nodes' setting of `--detours`.
+    pub detours: Relays,
     /// Extra flags for each node.
     pub flags: Vec<String>,
 }
@@ -63,6 +69,10 @@ pub struct Bed {
     /// As in [`ClusterSpec`].
     pub skips_syncs: bool,
     upgrade: Option<Upgrade>,
+    detours: Relays,
+    relayed_links_max: usize,
+    /// The pairs of parts whose link the current fault breaks.
+    pub(crate) broken: Vec<(String, String)>,
     /// The file that the last `flip` or `truncate` has damaged.
     pub(crate) damaged: Option<PathBuf>,
     /// The network of the clients that use the SDK.
@@ -99,8 +109,10 @@ impl Bed {
             }
             None => (spec.binary, None),
         };
+        let limits_memory = spec.flags.iter().any(|flag| flag.starts_with("--memory"));
         let builder = ClusterBuilder::new(&binary, &spec.dir)
             .nodes_in(&of_nodes)
+            .detours(&spec.detours.to_string())
             .flags(spec.flags)
             .wan(RoundTrips::published());
         let builder = match &spec.hosts {
@@ -133,6 +145,9 @@ impl Bed {
             regions,
             skips_syncs: spec.skips_syncs,
             upgrade,
+            detours: spec.detours,
+            relayed_links_max: if limits_memory { 1 } else { RELAYED_LINKS_MAX },
+            broken: Vec::new(),
             damaged: None,
             lossy_net,
             can_lose,
@@ -213,6 +228,25 @@ impl Bed {
     pub fn nodes_in(&self, part: &str) -> Vec<String> {
         let is_in = |node: &&latitude_testbed::Node| node.name() == part || node.region() == part;
         self.cluster.nodes().iter().filter(is_in).map(|node| node.name().to_owned()).collect()
+    }
+
+    /// Whether the current fault breaks links, and detours must mask all of them.
+    pub(crate) fn is_masked(&self) -> bool {
+        let nodes = self.cluster.nodes();
+        let regions = nodes.iter().map(|node| node.region().to_owned()).collect();
+        let mut network = Network::new(self.detours, regions);
+        let numbers_in = |part: &str| -> Vec<u32> {
+            let names = self.nodes_in(part);
+            let inside =
+                (1..).zip(nodes).filter(|(_, node)| names.iter().any(|name| name == node.name()));
+            inside.map(|(number, _)| number).collect()
+        };
+        for (from, to) in &self.broken {
+            for a in numbers_in(from) {
+                numbers_in(to).into_iter().for_each(|b| network.break_link(a, b));
+            }
+        }
+        network.is_masked() && (1..=self.relayed_links_max).contains(&network.broken_links())
     }
 
     /// Drops everything that the first part of each pair sends to the second. Connections stay open.

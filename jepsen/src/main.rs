@@ -117,9 +117,10 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         });
         let names = |names: Vec<String>| names.join(", ");
         println!(
-            "{} nodes, seed {}; workloads: {}; faults: {}",
+            "{} nodes, seed {}, detours {}; workloads: {}; faults: {}",
             args.nodes,
             plan.seed,
+            args.relays(),
             names(plan.workloads.iter().map(ToString::to_string).collect()),
             names(plan.faults.iter().map(|fault| fault.name()).collect())
         );
@@ -189,6 +190,7 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
         has_tls: args.soak,
         preload,
         skips_syncs: args.skip_syncs,
+        detours: args.relays(),
         flags: args.start_flags(),
     };
     Bed::start(spec).await

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::ValueEnum;
+use latitude_testbed::Wan;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
@@ -97,11 +98,21 @@ pub enum Fault {
     FlipFilters,
     /// Flip one bit that makes a table unreadable: the node must recover with the same store
     FlipFooter,
+    /// Cut one link, while a third node reaches both ends
+    CutLink,
+    /// Cut one direction of one link
+    OneWayLink,
+    /// Keep one region from connecting to another, which can still connect back
+    Firewall,
+    /// Cut one link for 3 seconds in every 4
+    Flapping,
+    /// Drop the packets above 1,400 bytes on the link between two regions
+    LargePackets,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 40] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -130,6 +141,11 @@ impl Fault {
         Self::Flip,
         Self::Truncate,
         Self::OldCopy,
+        Self::LargePackets,
+        Self::Flapping,
+        Self::Firewall,
+        Self::OneWayLink,
+        Self::CutLink,
         Self::FlipFooter,
         Self::FlipFilters,
         Self::FullLeader,
@@ -191,7 +207,16 @@ impl Fault {
     pub fn is_partition(self) -> bool {
         matches!(
             self,
-            Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay
+            Self::Partition
+                | Self::LongPartition
+                | Self::Bridge
+                | Self::Ring
+                | Self::OneWay
+                | Self::CutLink
+                | Self::OneWayLink
+                | Self::Firewall
+                | Self::Flapping
+                | Self::LargePackets
         )
     }
 
@@ -236,7 +261,9 @@ impl Fault {
                 Some("it needs at least 4 nodes")
             }
             _ if bed.cluster.nodes().len() < 3 => Some("it needs at least 3 nodes"),
-            Self::Lag if bed.cluster.hosts().is_some() || bed.parts().len() < 3 => {
+            Self::Lag | Self::Firewall | Self::LargePackets
+                if bed.cluster.hosts().is_some() || bed.parts().len() < 3 =>
+            {
                 Some("it needs --loopback and 3 regions")
             }
             Self::ThinLink if bed.parts().len() < 2 => Some("on loopback it needs 2 regions"),
@@ -259,6 +286,10 @@ impl Fault {
             Self::Partition | Self::LongPartition => network::partition(bed, random).await,
             Self::Bridge => network::bridge(bed, random).await,
             Self::OneWay => network::one_way(bed, random).await,
+            Self::CutLink | Self::Flapping => network::cut_link(bed, 2, random).await,
+            Self::OneWayLink => network::cut_link(bed, 1, random).await,
+            Self::Firewall => network::damage_link(bed, Wan::add_firewall, random),
+            Self::LargePackets => network::damage_link(bed, Wan::drop_large_packets, random),
             Self::Slow => network::slow(bed, random).await,
             Self::ThinLink => {
                 network::limit_links(bed, Some(network::THIN_KILOBITS)).await?;
@@ -309,6 +340,7 @@ impl Fault {
     ) -> Result<()> {
         match self {
             Self::Leaders => cluster::transfer_leaders(bed, time, random).await,
+            Self::Flapping => network::flap(bed, time).await,
             Self::Move => cluster::move_replicas(bed, time, random).await,
             Self::Rolling => processes::restart_each(bed, Duration::ZERO).await,
             // Run a mixed-version cluster for a while.
@@ -333,9 +365,16 @@ impl Fault {
                 processes::restart(bed, nodes).await
             }
             Self::Pause | Self::StarvedLeader => processes::resume(bed, nodes).await,
-            Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay => {
-                bed.heal().await
-            }
+            Self::Partition
+            | Self::LongPartition
+            | Self::Bridge
+            | Self::Ring
+            | Self::OneWay
+            | Self::CutLink
+            | Self::OneWayLink
+            | Self::Firewall
+            | Self::Flapping
+            | Self::LargePackets => network::heal(bed).await,
             Self::Lossy => network::stop_losing_packets(bed, nodes).await,
             Self::LostReplies => {
                 bed.lossy_net.lose_every(None);

@@ -251,14 +251,20 @@ async fn inject_faults(
         }
         let nodes =
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
-        progress(format!("{}  {name}: {}", now(), nodes.join(", ")));
+        let is_masked = probes.is_some() && bed.is_masked();
+        let demand = if is_masked { "; detours must mask it" } else { "" };
+        progress(format!("{}  {name}: {}{demand}", now(), nodes.join(", ")));
         bed.injected.push(fault);
         note(loads, &name, "start", &nodes)?;
         let deduplicated: u64 = loads.iter().map(Load::deduplicated).sum();
         let ended = async {
             let time = fault.time(plan.fault_time);
             match (&mut probes, handover) {
-                (Some(probes), _) => probes.during(fault, &nodes, time).await?,
+                (Some(probes), _) => tokio::select! {
+                    probed = probes.during(fault, &nodes, is_masked, time) => probed?,
+                    // The probes decide when the fault ends.
+                    failed = fault.sustain(bed, &nodes, Duration::MAX, &mut random) => failed?,
+                },
                 (None, Some(handover)) => {
                     let (sustained, (finding, figures)) = tokio::join!(
                         fault.sustain(bed, &nodes, time, &mut random),

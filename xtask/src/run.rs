@@ -42,8 +42,12 @@ const WIDE: &str = "--workload mixed --ranges 64 --loopback --nodes 3 --time 180
     --nemesis partition,bridge,one-way,kill,pause --report target/jepsen-wide.html";
 
 /// The run in which writes overtake their causes. Only the proxy on loopback can delay one link.
-const CAUSES: &str = "--workload causes --nemesis lag --loopback --nodes 3 --time 60 \
+const CAUSES: &str = "--workload causes --nemesis lag --detours off --loopback --nodes 3 --time 60 \
     --report target/jepsen-causes.html";
+
+/// The run in which detours must mask each fault of one link.
+const LINKS: &str = "--workload mixed --detours any --loopback --nodes 3 --time 180 --rate 40 --watch-every 0.5 \
+    --nemesis cut-link,one-way-link,firewall,flapping,large-packets --report target/jepsen-links.html";
 
 /// The run with sick leaders and damaged tables. Its load is light, because it judges latency.
 const REPAIR: &str = "--workload mixed --loopback --nodes 3 --time 300 --rate 40 --watch-every 0.5 \
@@ -53,7 +57,7 @@ const REPAIR: &str = "--workload mixed --loopback --nodes 3 --time 300 --rate 40
 /// `--nightly` starts new random runs for this long.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
 
-/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`], [`CAUSES`], [`REPAIR`] and
+/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`], [`CAUSES`], [`LINKS`], [`REPAIR`] and
 /// [`STANDARD`]; with `--nightly` it repeats random runs for hours.
 #[expect(clippy::disallowed_methods, reason = "measures real time; nothing here is simulated")]
 pub(crate) fn jepsen(args: &[String]) -> Result<()> {
@@ -65,7 +69,7 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
         // The report goes to `target`, which may not exist if cargo has another target directory.
         std::fs::create_dir_all("target").context("cannot create target")?;
         if args.is_empty() {
-            for line in [WIDE, CAUSES, REPAIR] {
+            for line in [WIDE, CAUSES, LINKS, REPAIR] {
                 let ran = Command::new(&harness).args(line.split(' ')).status();
                 let status = ran.with_context(|| format!("cannot start {}", harness.display()))?;
                 if !status.success() {

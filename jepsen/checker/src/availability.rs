@@ -11,7 +11,11 @@
 //! Only an attempt that is *sent* after the time limit can break the promise. So a machine that stalls during
 //! one attempt causes no violation, unless the limit is zero.
 
+mod network;
+
 use std::time::Duration;
+
+pub use network::{LARGE_PACKETS_MASKED_WITHIN, MASKED_WITHIN, Network, Relays};
 
 use crate::problem::{exercised, violation};
 use crate::{Level, Problem};
@@ -24,7 +28,7 @@ const ROW_RANGES_MAX: u32 = 16;
 pub enum Reach {
     /// Possibly none. It serves causal and eventual requests, except causal reads of rows whose causes it lacks.
     Minority,
-    /// A stable quorum of each range. It also serves strict and sequential requests.
+    /// A stable quorum of each range, directly or through relays. It also serves strict and sequential requests.
     Majority,
     /// All. It serves every request.
     All,
@@ -92,6 +96,8 @@ pub struct Probe {
     pub level: Level,
     /// The session's token, for the next request.
     pub token: Vec<u8>,
+    /// The value of its puts.
+    pub value: Vec<u8>,
     nodes: u32,
     ranges: u32,
     visited: u32,
@@ -108,6 +114,7 @@ impl Probe {
             node,
             level,
             token: Vec::new(),
+            value: b"v".to_vec(),
             nodes,
             ranges,
             visited: 0,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_testbed::{Bandwidth, RoundTrips};
+use latitude_testbed::{Bandwidth, RoundTrips, Wan};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
+use tokio::time::{Instant, sleep};
 
 use super::processes::random_node;
 use crate::bed::Bed;
@@ -19,6 +20,10 @@ pub(super) const THIN_KILOBITS: u32 = 256;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(800);
 /// The delay of a lagging link in each direction. The way through the third region is always faster.
 const LAG_MS: std::ops::RangeInclusive<u64> = 400..=2_000;
+/// The time for which a flapping link is down in each period.
+const FLAP_DOWN: Duration = Duration::from_secs(3);
+/// The time for which it is up.
+const FLAP_UP: Duration = Duration::from_secs(1);
 /// The share of packets that a lossy link drops, in each direction.
 const LOST_PERCENT: u8 = 10;
 /// One reply in this many is dropped. Enough still arrive to open new connections.
@@ -43,26 +48,72 @@ fn nodes_in(bed: &Bed, parts: &[String]) -> Vec<String> {
     parts.iter().flat_map(|part| bed.nodes_in(part)).collect()
 }
 
-pub(super) async fn partition(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+async fn cut(bed: &mut Bed, ways: Vec<(String, String)>) -> Result<()> {
+    bed.broken = ways;
+    bed.cut(&bed.broken).await
+}
+
+/// Ends any partition.
+pub(super) async fn heal(bed: &mut Bed) -> Result<()> {
+    bed.broken.clear();
+    bed.heal().await
+}
+
+/// Cuts one link, in one or two directions.
+pub(super) async fn cut_link(
+    bed: &mut Bed,
+    directions: usize,
+    random: &mut SmallRng,
+) -> Result<Vec<String>> {
+    let ends = &shuffled(bed, random)[..2];
+    cut(bed, between(&ends[..1], &ends[1..])[..directions].to_vec()).await?;
+    Ok(nodes_in(bed, ends))
+}
+
+/// Applies a fault of the proxy to one link.
+pub(super) fn damage_link(
+    bed: &mut Bed,
+    damage: fn(&Wan, &str, &str),
+    random: &mut SmallRng,
+) -> Result<Vec<String>> {
+    let ends = &shuffled(bed, random)[..2];
+    damage(bed.cluster.wan().context("the cluster has no links")?, &ends[0], &ends[1]);
+    bed.broken = between(&ends[..1], &ends[1..]);
+    Ok(nodes_in(bed, ends))
+}
+
+/// Heals and cuts the broken link in turn.
+pub(super) async fn flap(bed: &Bed, time: Duration) -> Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < time {
+        sleep(FLAP_DOWN).await;
+        bed.heal().await?;
+        sleep(FLAP_UP).await;
+        bed.cut(&bed.broken).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn partition(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let parts = shuffled(bed, random);
     let minority = random.random_range(1..=(parts.len() - 1) / 2);
     let (few, many) = parts.split_at(minority);
-    bed.cut(&between(few, many)).await?;
+    cut(bed, between(few, many)).await?;
     Ok(nodes_in(bed, few))
 }
 
-pub(super) async fn bridge(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+pub(super) async fn bridge(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let parts = shuffled(bed, random);
     let half = parts.len() / 2;
     let (these, those) = (&parts[..half], &parts[half + 1..]);
-    bed.cut(&between(these, those)).await?;
+    cut(bed, between(these, those)).await?;
     Ok(nodes_in(bed, &[these, those].concat()))
 }
 
-pub(super) async fn ring(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+pub(super) async fn ring(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let parts = shuffled(bed, random);
     let named = |(from, to): (usize, usize)| (parts[from].clone(), parts[to].clone());
-    bed.cut(&across_ring(parts.len()).map(named).collect::<Vec<_>>()).await?;
+    cut(bed, across_ring(parts.len()).map(named).collect()).await?;
     Ok(nodes_in(bed, &parts))
 }
 
@@ -94,7 +145,7 @@ pub(super) async fn stop_losing_packets(bed: &Bed, nodes: &[String]) -> Result<(
     Ok(())
 }
 
-pub(super) async fn one_way(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+pub(super) async fn one_way(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let parts = shuffled(bed, random);
     let (one, others) = (&parts[0], &parts[1..]);
     let is_sender = random.random_bool(0.5);
@@ -102,7 +153,7 @@ pub(super) async fn one_way(bed: &Bed, random: &mut SmallRng) -> Result<Vec<Stri
         true => (one.clone(), other.clone()),
         false => (other.clone(), one.clone()),
     };
-    bed.cut(&others.iter().map(way).collect::<Vec<_>>()).await?;
+    cut(bed, others.iter().map(way).collect()).await?;
     Ok(bed.nodes_in(one))
 }
 
