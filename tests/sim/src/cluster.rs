@@ -24,7 +24,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use latitude_client::{Client, wire};
 use latitude_clock::{MAX_CLOCK_OFFSET_DEFAULT, PhysicalClock, SkewedClock};
 use latitude_consensus::{Settings, SnapshotSettings, Step, seed_thread_rng};
-use latitude_node::{Cpu, Limits, LocalWatermarks, NodeConfig, ReadMode, Thresholds};
+use latitude_node::{Cpu, Detours, Limits, LocalWatermarks, NodeConfig, ReadMode, Thresholds};
 use latitude_range::Content;
 use latitude_rpc::error_from_status;
 use latitude_rpc::net::{Net, channel};
@@ -93,6 +93,8 @@ pub struct Layout {
     pub adversary: bool,
     /// The feature level until `admin upgrade finish`, at least 6. `None`: the highest.
     pub founding_level: Option<u32>,
+    /// The relays that may carry the traffic of a broken link. The default is none, so that a test's cut has its effect.
+    pub detours: Detours,
 }
 
 impl Layout {
@@ -116,6 +118,7 @@ impl Layout {
             replace_after: Duration::from_secs(900),
             adversary: false,
             founding_level: None,
+            detours: Detours::Off,
         }
     }
 
@@ -139,6 +142,11 @@ impl Layout {
     /// The same layout with lease reads.
     pub fn with_leases(self) -> Self {
         Self { read_mode: ReadMode::Lease, ..self }
+    }
+
+    /// The same layout with this setting of `--detours`.
+    pub fn with_detours(self, detours: Detours) -> Self {
+        Self { detours, ..self }
     }
 
     pub(crate) fn region_of(&self, at: u32) -> String {
@@ -237,7 +245,7 @@ pub struct ClientHost {
     /// The client's region.
     pub region: String,
     build: Box<dyn Fn(u64, Option<u32>) -> Client>,
-    net: Arc<dyn Net>,
+    net: SimNet,
     host: Arc<str>,
     clock: SimClock,
     trace: Trace,
@@ -289,6 +297,13 @@ impl ClientHost {
         (self.build)(self.random.clone().random(), Some(node - 1))
     }
 
+    /// Another client, which reaches only this node. The node must forward its requests.
+    pub fn client_behind(&self, node: u32) -> Client {
+        let seed = derive(self.random.clone().random(), &address_of(node));
+        let net = Arc::new(self.net.clone().only_to(address_of(node)));
+        Client::builder().seeds([address_of(node)]).net(net).random_seed(seed).build()
+    }
+
     /// Sends one command unchanged to one node, without retries.
     pub async fn send(
         &self,
@@ -304,7 +319,7 @@ impl ClientHost {
         node: u32,
     ) -> latitude_client::Result<impl AsyncFn(wire::Command) -> latitude_client::Result<wire::Reply>>
     {
-        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
+        let channel = channel(Arc::new(self.net.clone()), &address_of(node), DIAL_TIMEOUT)
             .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         Ok(async move |command: wire::Command| {
             let reply = LatitudeClient::new(channel.clone()).execute(command).await;
@@ -314,13 +329,13 @@ impl ClientHost {
 
     /// Requests an audit from one node, without retries.
     pub async fn audit(&self, node: u32, request: wire::AuditRequest) -> Result<wire::AuditReply> {
-        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)?;
+        let channel = channel(Arc::new(self.net.clone()), &address_of(node), DIAL_TIMEOUT)?;
         Ok(AdminClient::new(channel).audit(request).await?.into_inner())
     }
 
     /// Requests a transfer of leadership from one node, without retries.
     pub async fn transfer_leader(&self, node: u32, range_id: u64, to_node: u32) -> Result<()> {
-        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)?;
+        let channel = channel(Arc::new(self.net.clone()), &address_of(node), DIAL_TIMEOUT)?;
         let request = wire::TransferLeaderRequest { range_id, to_node };
         AdminClient::new(channel).transfer_leader(request).await?;
         Ok(())
@@ -333,7 +348,7 @@ impl ClientHost {
         frames: BoxStream<'static, wire::CommandFrame>,
     ) -> latitude_client::Result<BoxStream<'static, latitude_client::Result<wire::ReplyFrame>>>
     {
-        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
+        let channel = channel(Arc::new(self.net.clone()), &address_of(node), DIAL_TIMEOUT)
             .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         let opened = LatitudeClient::new(channel).stream(frames).await;
         let frames = opened.map_err(|status| error_from_status(&status))?.into_inner();
@@ -347,7 +362,7 @@ impl ClientHost {
         request: wire::WatchRequest,
     ) -> latitude_client::Result<BoxStream<'static, latitude_client::Result<wire::WatchFrame>>>
     {
-        let channel = channel(Arc::clone(&self.net), &address_of(node), DIAL_TIMEOUT)
+        let channel = channel(Arc::new(self.net.clone()), &address_of(node), DIAL_TIMEOUT)
             .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
         let opened = LatitudeClient::new(channel).watch(request).await;
         let frames = opened.map_err(|status| error_from_status(&status))?.into_inner();
@@ -417,6 +432,13 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a further node, which joins the running cluster. Returns its number, which decides its region.
+    pub fn join_node(&mut self) -> u32 {
+        let node = self.nodes.len() as u32 + 1;
+        self.add_node(node);
+        node
+    }
+
     fn add_node(&mut self, node: u32) {
         let host: Arc<str> = format!("node-{node}").into();
         let disk = MemoryDisk::new();
@@ -450,6 +472,7 @@ impl Cluster {
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,
                 founding_level: self.layout.founding_level,
+                detours: self.layout.detours,
                 recover: false,
             },
             host: Arc::clone(&host),
@@ -594,8 +617,8 @@ impl Cluster {
         self.clients += 1;
         let seed = derive(self.layout.seed, &format!("client-{}", self.clients));
         let net = SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone());
-        let net: Arc<dyn Net> = Arc::new(net);
-        let (dialled, seeds, here) = (Arc::clone(&net), self.seeds(), region.to_owned());
+        let dialled: Arc<dyn Net> = Arc::new(net.clone());
+        let (seeds, here) = (self.seeds(), region.to_owned());
         let build = move |seed, at: Option<u32>| {
             let known = match at {
                 Some(at) => vec![seeds[at as usize % seeds.len()].clone()],

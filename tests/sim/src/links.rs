@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
 //! | firewall (one direction) | none, but that host's attempts to connect hang |
+//! | dropped large packets (both directions) | lost from the first write above [`PACKET_MAX`] on, for each connection |
 //! | hold (both directions) | delivered all at once when the last hold ends |
 //! | delay (one direction, of all lanes or one) | delivered later, in order |
 //! | throttle (one direction) | buffered without limit, and delivered at a fixed rate for each connection |
@@ -22,6 +23,9 @@ use std::time::Duration;
 
 use latitude_rpc::pb::peer::Class;
 
+/// The largest write that passes a link which drops large packets, in bytes.
+pub(crate) const PACKET_MAX: usize = 1_400;
+
 /// A host's name.
 pub(crate) type Host = Arc<str>;
 /// One direction of a link: sender and receiver.
@@ -37,6 +41,8 @@ struct State {
     cuts: BTreeMap<Direction, u32>,
     /// The directions in which no connection can be opened.
     firewalls: BTreeSet<Direction>,
+    /// The links that drop large packets, by their ends in order.
+    small_packets_only: BTreeSet<Direction>,
     /// The number of holds of each link, by its ends in order.
     holds: BTreeMap<Direction, u32>,
     /// The total additional latency of each direction.
@@ -95,6 +101,19 @@ impl Links {
 
     pub(crate) fn has_firewall(&self, from: &Host, to: &str) -> bool {
         self.lock().firewalls.contains(&(Arc::clone(from), to.into()))
+    }
+
+    pub(crate) fn drop_large_packets(&self, a: &Host, b: &Host) {
+        self.lock().small_packets_only.insert(link(a, b));
+    }
+
+    pub(crate) fn carry_large_packets(&self) {
+        self.lock().small_packets_only.clear();
+    }
+
+    /// Whether a write of this length is too large for a link.
+    pub(crate) fn drops(&self, (a, b): &Direction, len: usize) -> bool {
+        len > PACKET_MAX && self.lock().small_packets_only.contains(&link(a, b))
     }
 
     /// Adds a hold. Returns whether it is the first.

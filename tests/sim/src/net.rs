@@ -33,11 +33,18 @@ pub(crate) struct SimNet {
     trace: Trace,
     /// Checks the messages to other nodes.
     watch: Option<Invariants>,
+    /// The only address that accepts connections, if the others refuse them.
+    only: Option<String>,
 }
 
 impl SimNet {
     pub(crate) fn new(host: Arc<str>, links: Links, trace: Trace) -> Self {
-        Self { host, links, trace, watch: None }
+        Self { host, links, trace, watch: None, only: None }
+    }
+
+    /// The network of a client that reaches only this address.
+    pub(crate) fn only_to(self, address: String) -> Self {
+        Self { only: Some(address), ..self }
     }
 
     /// The network as a node sees it: its messages to other nodes are checked.
@@ -48,6 +55,9 @@ impl SimNet {
     /// Connects. turmoil refuses a connection into a partition at once; here the attempt lasts until the
     /// partition ends or the caller gives up.
     async fn connect(self, address: String) -> io::Result<Connection> {
+        if self.only.as_ref().is_some_and(|only| *only != address) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let peer: Arc<str> = address.as_str().into();
         let name = host_of(&address);
         while self.links.has_firewall(&self.host, name) {
@@ -84,6 +94,7 @@ impl SimNet {
             links,
             direction,
             delayed: DelayBuffer::default(),
+            is_stalled: false,
             host,
             peer,
             trace,
@@ -144,6 +155,8 @@ struct Stream {
     direction: Direction,
     /// Received bytes that are still delayed.
     delayed: DelayBuffer,
+    /// Whether a sent packet was too large. TCP delivers nothing that follows it.
+    is_stalled: bool,
     host: Arc<str>,
     peer: Arc<str>,
     trace: Trace,
@@ -160,8 +173,9 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         let Self { stream, breaker, links, direction, delayed, tap, .. } = self.get_mut();
         breaker.guard(Half::Read, cx, |cx| {
-            let lane_delay =
-                tap.as_ref().and_then(|(tap, _)| links.lane_delay_of(direction, tap.lane?));
+            let lane_delay = tap
+                .as_ref()
+                .and_then(|(tap, _)| links.lane_delay_of(direction, tap.lane.as_ref()?.class));
             let delay = links.delay_of(direction) + lane_delay.unwrap_or_default();
             delayed.byte_time = links.byte_time_of(direction);
             if delay.is_zero() && delayed.byte_time.is_zero() && delayed.is_empty() {
@@ -178,8 +192,23 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { stream, breaker, host, peer, trace, direction, wire, tap, links, .. } =
-            self.get_mut();
+        let Self {
+            stream,
+            breaker,
+            host,
+            peer,
+            trace,
+            direction,
+            wire,
+            tap,
+            links,
+            is_stalled,
+            ..
+        } = self.get_mut();
+        *is_stalled |= links.drops(direction, buf.len());
+        if *is_stalled {
+            return breaker.guard(Half::Write, cx, |_| Poll::Ready(Ok(buf.len())));
+        }
         let sent =
             ready!(breaker.guard(Half::Write, cx, |cx| Pin::new(stream).poll_write(cx, buf)))?;
         trace.record(Kind::Sent, host, peer, &buf[..sent]);
@@ -187,7 +216,8 @@ impl AsyncWrite for Stream {
             links.inspect(&buf[..sent]);
             links.count_node_bytes(sent);
             for message in tap.sent(&buf[..sent]) {
-                watch.on_message(host, &direction.0, wire, &message);
+                let sender = tap.lane.as_ref().map_or(&*host, |lane| &lane.sender);
+                watch.on_message(sender, &direction.0, wire, &message);
             }
         }
         Poll::Ready(Ok(sent))

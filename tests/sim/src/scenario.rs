@@ -1,6 +1,6 @@
 //! The run of a seed. While faults are injected, no reply may be incorrect. Then a quorum is healthy and must
 //! serve requests. Then all nodes are healthy and must converge. Finally, both sides of a cut must serve the
-//! requests that the contract promises.
+//! requests that the contract promises. With detours, every node must first serve them despite broken links.
 //!
 //! ```text
 //!   init, create ranges ─▶ planned faults ─▶ a quorum serves ─▶ all serve and converge ─▶ check histories ─▶ outage
@@ -9,6 +9,7 @@
 //!
 //! Some seeds [move replicas](has_moves) instead.
 
+mod broken_links;
 mod fault;
 mod moves;
 mod nemesis;
@@ -22,7 +23,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+pub use latitude_checker::availability::Relays;
 use latitude_client::Error;
+use latitude_node::Detours;
 use latitude_probe::{Mark, Marks};
 use nemesis::Nemesis;
 use plan::{Plan, Unavailable};
@@ -31,6 +34,7 @@ pub use probes::ProbedRanges;
 use crate::applications::{self, Applications};
 use crate::chains::ReadPath;
 use crate::cluster::{Cluster, Crash};
+use crate::seeds::derive;
 use crate::trace::{Kind, Trace};
 use crate::violation::{Check, Violation, catch};
 use crate::workload::{KEYSPACE, Summary, Workload};
@@ -123,28 +127,47 @@ pub fn has_moves(seed: u64) -> bool {
     seed >= STANDARD.end && matches!(seed % 9, 5 | 6)
 }
 
+/// The setting of `--detours` that a seed draws.
+pub fn relays_of(seed: u64) -> Relays {
+    Relays::draw(derive(seed, "detours"))
+}
+
+fn detours_through(relays: Relays) -> Detours {
+    match relays {
+        Relays::Any => Detours::Any,
+        Relays::SameRegions => Detours::SameRegions,
+        Relays::Off => Detours::Off,
+    }
+}
+
 /// Runs the short scenario of a seed.
 ///
 /// # Errors
 /// The first violation.
 pub fn run(seed: u64) -> Result<Outcome, Violation> {
-    run_traced(seed, Length::Short).result
+    run_traced(seed, Length::Short, relays_of(seed)).result
 }
 
 /// Runs the scenario of a seed, and keeps the trace even after a violation.
-pub fn run_traced(seed: u64, length: Length) -> RunResult {
+pub fn run_traced(seed: u64, length: Length, relays: Relays) -> RunResult {
     let mut trace = None;
     let before = Marks::now();
-    let result = catch(|| play(seed, length, &mut trace).map_err(|error| Violation::of(&error)));
+    let result =
+        catch(|| play(seed, length, relays, &mut trace).map_err(|error| Violation::of(&error)));
     let marks = Marks::now().since(&before).collect();
     RunResult { result, trace, marks }
 }
 
-fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<Outcome> {
+fn play(
+    seed: u64,
+    length: Length,
+    relays: Relays,
+    trace: &mut Option<Trace>,
+) -> anyhow::Result<Outcome> {
     if length == Length::Short && has_moves(seed) {
-        return moves::play(seed, trace);
+        return moves::play(seed, detours_through(relays), trace);
     }
-    let plan = Plan::of(seed, length);
+    let plan = Plan::with_detours(seed, length, detours_through(relays));
     let mut cluster = Cluster::new(plan.layout.clone());
     *trace = Some(cluster.trace().clone());
     let drawn = format!("{:?}; {:?}; {:?}", plan.layout, plan.workload, plan.faults);
@@ -180,7 +203,7 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
             format!("{} reads were served by a lease, but leases are off", summary.by_lease);
         bail!(Check::Proofs.found(message));
     }
-    let served = plan.outage.run(&mut cluster);
+    let served = plan.outage.run(&mut cluster, relays);
     nemesis.check_failures(&mut cluster)?;
     served.with_context(|| format!("in {:?}", plan.outage))?;
     Ok(Outcome::of(&cluster, summary, plan.faults.iter().map(|fault| fault.name()).collect()))

@@ -7,12 +7,15 @@
 //! Only `Exchange` streams whose greeting has the class of local writes are decoded. Of other streams, at
 //! most the first message is decoded. The tap is invisible to nodes and changes no bytes.
 //!
+//! A lane in a tunnel is decoded between the relay and the far end, where it is an ordinary connection.
+//!
 //! Sources: RFC 9113, sections 3.4, 4.1 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message".
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use latitude_node::Decompressor;
-use latitude_rpc::pb::peer::{Class, Frame, Message, MessageKind, Pull, Stretch};
+use latitude_rpc::pb::peer::{Class, Frame, Greeting, Message, MessageKind, Pull, Stretch};
 use latitude_types::Timestamp;
 use prost::Message as _;
 
@@ -32,8 +35,24 @@ pub(crate) struct Tap {
     /// Whether this end dialled, once known. The dialling end sends requests, and the other end replies.
     dialled: Option<bool>,
     streams: BTreeMap<u32, Stream>,
-    /// The class in the greeting, once it is sent. Each lane has a connection of its own.
-    pub(crate) lane: Option<Class>,
+    /// The lane in the greeting, once it is sent. Each lane has a connection of its own.
+    pub(crate) lane: Option<Lane>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Lane {
+    pub(crate) class: Class,
+    /// The host that wrote the greeting. At a relay, it is not the host that sends the bytes.
+    pub(crate) sender: Arc<str>,
+}
+
+impl Lane {
+    /// Returns `None` for another message that happens to decode as a greeting.
+    fn from_greeting(greeting: &Greeting) -> Option<Self> {
+        // Each byte of a simulated store's id is the number of its host.
+        let host = greeting.store_id.first().filter(|_| greeting.cluster_id.len() == 16)?;
+        Some(Self { class: greeting.class(), sender: format!("node-{host}").into() })
+    }
 }
 
 #[derive(Debug)]
@@ -116,7 +135,7 @@ fn unpadded(payload: &[u8], flags: u8) -> &[u8] {
 
 impl Stream {
     /// The messages that these bytes complete, each with its frame's clock.
-    fn data(&mut self, bytes: &[u8], lane: &mut Option<Class>) -> Vec<(Timestamp, Message)> {
+    fn data(&mut self, bytes: &[u8], lane: &mut Option<Lane>) -> Vec<(Timestamp, Message)> {
         let mut messages = Vec::new();
         let Self::Read(rest, greeted, decompressor) = self else { return messages };
         rest.extend_from_slice(bytes);
@@ -128,10 +147,9 @@ impl Stream {
             let Some(message) = rest.get(PREFIX_LEN..PREFIX_LEN + len) else { return messages };
             let frame = Frame::decode(message).ok().filter(|_| !is_compressed);
             let greeting = frame.as_ref().and_then(|frame| frame.greeting.as_ref());
-            let class = greeting
-                .filter(|greeting| greeting.cluster_id.len() == 16)
-                .map(|greeting| greeting.class());
-            *lane = lane.or(class);
+            let named = greeting.and_then(Lane::from_greeting);
+            let class = named.as_ref().map(|lane| lane.class);
+            *lane = lane.take().or(named);
             let Some(mut frame) = frame.filter(|_| *greeted || class == Some(Class::Stream)) else {
                 *self = Self::Ignored;
                 return messages;
@@ -159,7 +177,7 @@ fn decode_message(clock: Timestamp, message: &Message, dialled: bool) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use latitude_rpc::pb::peer::{Greeting, SubscribedRange};
+    use latitude_rpc::pb::peer::SubscribedRange;
 
     use super::*;
 
@@ -170,8 +188,11 @@ mod tests {
             body: body.clone().into(),
             ..Message::default()
         };
-        let mut greeting =
-            Greeting { cluster_id: vec![7; 16].into(), node: 1, ..Greeting::default() };
+        let mut greeting = Greeting {
+            cluster_id: vec![7; 16].into(),
+            store_id: vec![2; 16].into(),
+            ..Greeting::default()
+        };
         greeting.set_class(class);
         Frame {
             greeting: Some(greeting),
@@ -232,6 +253,6 @@ mod tests {
         sent.extend_from_slice(&bytes(3, &[frame(Class::Stream, &[pull])], 50));
         let mut tap = Tap::default();
         assert_eq!(tap.sent(&sent).len(), 1);
-        assert_eq!(tap.lane, Some(Class::Raft));
+        assert_eq!(tap.lane, Some(Lane { class: Class::Raft, sender: "node-2".into() }));
     }
 }

@@ -95,7 +95,9 @@ impl Search {
         let ended = process::run(&mut self.command(seed), LIMIT)?;
         let passed = ended.status.is_some_and(|status| status.success());
         if !passed {
-            println!("seed {seed} fails without a bug; replay: cargo xtask sim --seed {seed}");
+            println!(
+                "seed {seed} fails without a bug; replay: cargo xtask sim --seed {seed} --detours off"
+            );
         }
         controls().insert(seed, passed);
         Ok(passed)
@@ -103,7 +105,7 @@ impl Search {
 
     fn command(&self, seed: u64) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_remove("PLANT").args(["--json", "--seed", &seed.to_string()]);
+        command.env_remove("PLANT").args(["--json", "--seed", &seed.to_string(), "--detours=off"]);
         command
     }
 

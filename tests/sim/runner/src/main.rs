@@ -28,7 +28,7 @@ use std::{env, thread};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use latitude_probe::{InjectedBug, PLANTED};
-use latitude_sim::scenario::{self, Length, RunResult, STANDARD};
+use latitude_sim::scenario::{self, Length, Relays, RunResult, STANDARD};
 use latitude_sim::{Check, Trace};
 use tally::{Report, Tally};
 use tracing_subscriber::EnvFilter;
@@ -52,6 +52,9 @@ struct Arguments {
     /// Simulate about 15 minutes per seed instead of 30 seconds, at a lower rate of operations
     #[arg(long)]
     long: bool,
+    /// The nodes' setting: any, same-regions or off [default: drawn from the seed; off with `PLANT`]
+    #[arg(long, value_name = "MODE")]
+    detours: Option<Relays>,
     /// Start no new seed after this many minutes
     #[arg(long, value_name = "M")]
     minutes: Option<f64>,
@@ -82,6 +85,11 @@ struct Arguments {
 impl Arguments {
     fn length(&self) -> Length {
         if self.long { Length::Long } else { Length::Short }
+    }
+
+    /// Detours would mask the partial cuts that expose some injected bugs.
+    fn relays(&self, seed: u64) -> Relays {
+        self.detours.unwrap_or(if has_bug() { Relays::Off } else { scenario::relays_of(seed) })
     }
 }
 
@@ -144,11 +152,11 @@ fn has_bug() -> bool {
 
 /// Runs one seed. Returns whether it passed.
 fn one(seed: u64, arguments: &Arguments) -> Result<bool> {
-    let ran = run(seed, arguments.length(), arguments.twice);
+    let ran = run(seed, arguments.length(), arguments.relays(seed), arguments.twice);
     if let Some(file) = &arguments.trace {
         write_trace(ran.trace.as_ref(), file.as_ref())?;
     }
-    let report = Report::new(seed, arguments.length(), &ran);
+    let report = Report::new(seed, arguments.length(), arguments.relays(seed), &ran);
     if arguments.json {
         println!("{}", serde_json::to_string(&report).context("cannot encode the report as JSON")?);
     } else {
@@ -215,6 +223,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
     println!("{}", tally.summary(begun.elapsed()));
     // Only the standard seeds must hit every mark, and an injected bug may prevent some hits.
     let needs_all_marks = !arguments.long
+        && arguments.detours.is_none()
         && from == STANDARD.start
         && until.is_none_or(|until| until >= STANDARD.end);
     let misses = needs_all_marks && !has_bug() && tally.wrong() == 0 && !tally.missed().is_empty();
@@ -235,6 +244,7 @@ fn run_in_process(program: &Path, seed: u64, arguments: &Arguments) -> Result<Re
     let mut command = Command::new(program);
     command
         .args(["--json", "--seed", &seed.to_string()])
+        .args(["--detours", &arguments.relays(seed).to_string()])
         .args(arguments.twice.then_some("--twice"))
         .args(arguments.long.then_some("--long"));
     let output = command.stderr(Stdio::piped()).output().context("cannot start a run")?;
@@ -244,15 +254,16 @@ fn run_in_process(program: &Path, seed: u64, arguments: &Arguments) -> Result<Re
         let last = last.trim_end().rsplit('\n').next().unwrap_or_default();
         let message = format!("the process of the run died ({}): {last}", output.status);
         let result = Err(Check::Panic.found(message));
-        Report::new(seed, arguments.length(), &RunResult { result, trace: None, marks: Vec::new() })
+        let ran = RunResult { result, trace: None, marks: Vec::new() };
+        Report::new(seed, arguments.length(), arguments.relays(seed), &ran)
     }))
 }
 
 /// Runs a seed, and with `twice` runs it again and compares the traces.
-fn run(seed: u64, length: Length, twice: bool) -> RunResult {
-    let mut ran = scenario::run_traced(seed, length);
+fn run(seed: u64, length: Length, relays: Relays, twice: bool) -> RunResult {
+    let mut ran = scenario::run_traced(seed, length, relays);
     if twice {
-        let again = scenario::run_traced(seed, length);
+        let again = scenario::run_traced(seed, length, relays);
         let difference = match (&ran.trace, &again.trace) {
             (Some(one), Some(other)) => one.first_difference(other),
             // Both results already have the reason why the run did not start.

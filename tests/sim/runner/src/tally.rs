@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use latitude_probe::Mark;
 use latitude_sim::Trace;
-use latitude_sim::scenario::{Length, RunResult};
+use latitude_sim::scenario::{Length, Relays, RunResult};
 use serde::{Deserialize, Serialize};
 
 /// The report of a run.
@@ -15,6 +15,8 @@ pub(crate) struct Report {
     seed: u64,
     /// Whether it was a long run.
     long: bool,
+    /// The nodes' setting of `--detours`.
+    detours: String,
     /// The violation, if there was one.
     wrong: Option<Wrong>,
     /// The results, if there was none.
@@ -50,7 +52,7 @@ struct Run {
 }
 
 impl Report {
-    pub(crate) fn new(seed: u64, length: Length, ran: &RunResult) -> Self {
+    pub(crate) fn new(seed: u64, length: Length, relays: Relays, ran: &RunResult) -> Self {
         let RunResult { result, trace, marks } = ran;
         let lasted = trace.as_ref().map(Trace::lasted).unwrap_or_default();
         let wrong = result.as_ref().err().map(|found| Wrong {
@@ -81,7 +83,7 @@ impl Report {
                 trace: format!("{:016x}", outcome.trace.hash()),
             }
         });
-        Self { seed, long: length == Length::Long, wrong, run, marks }
+        Self { seed, long: length == Length::Long, detours: relays.to_string(), wrong, run, marks }
     }
 
     pub(crate) fn passed(&self) -> bool {
@@ -92,18 +94,18 @@ impl Report {
 /// The lines of one run.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seed = self.seed;
+        let Self { seed, detours, .. } = self;
         if let Some(Run { ok, unknown, failed, simulated_ms, faults, trace, .. }) = &self.run {
             let (simulated, faults) = (*simulated_ms as f64 / 1e3, faults.join(", "));
             write!(f, "seed {seed}: passed; {ok} ok, {unknown} unknown, {failed} failed; ")?;
-            write!(f, "{simulated:.1} s; {faults}; trace {trace}")?;
+            write!(f, "{simulated:.1} s; detours {detours}; {faults}; trace {trace}")?;
         }
         if let Some(Wrong { check, message, simulated_ms }) = &self.wrong {
             let simulated = *simulated_ms as f64 / 1e3;
             write!(f, "seed {seed}: WRONG, found by: {check}, at {simulated:.1} s\n  ")?;
             write!(f, "{message}\n  ")?;
             let long = if self.long { " --long" } else { "" };
-            write!(f, "replay: cargo xtask sim{long} --seed {seed} --trace")?;
+            write!(f, "replay: cargo xtask sim{long} --seed {seed} --detours {detours} --trace")?;
         }
         Ok(())
     }
@@ -220,15 +222,15 @@ mod tests {
         let result = Err(Check::Stamps.found("r4 applies 3 after 5"));
         let marks = vec![(Mark::SessionClosesTime, 3), (Mark::ReadWaitsForApply, 0)];
         let ran = RunResult { result, trace: None, marks };
-        let long = Report::new(17, Length::Long, &ran).to_string();
-        assert!(long.contains("cargo xtask sim --long --seed 17 --trace"), "{long}");
-        let report = Report::new(17, Length::Short, &ran);
+        let long = Report::new(17, Length::Long, Relays::Off, &ran).to_string();
+        assert!(long.contains("cargo xtask sim --long --seed 17 --detours off --trace"), "{long}");
+        let report = Report::new(17, Length::Short, Relays::Off, &ran);
         let json = serde_json::to_string(&report).unwrap();
         let report: Report = serde_json::from_str(&json).unwrap();
         assert!(!report.passed());
         let text = report.to_string();
         assert!(text.contains("found by: INV-3"), "{text}");
-        assert!(text.contains("cargo xtask sim --seed 17 --trace"), "{text}");
+        assert!(text.contains("cargo xtask sim --seed 17 --detours off --trace"), "{text}");
         let mut tally = Tally::default();
         tally.count(&report, 1);
         assert_eq!(tally.wrong(), 1);

@@ -169,6 +169,19 @@ impl Cluster {
         self.links.remove_firewalls();
     }
 
+    /// Drops the large packets between two nodes, as a link with a wrong MTU does. A connection delivers nothing after its
+    /// first large write.
+    pub fn drop_large_packets(&mut self, a: u32, b: u32) {
+        self.fault("drop_large_packets", json!({ "a": a, "b": b }));
+        self.links.drop_large_packets(&self.host(a), &self.host(b));
+    }
+
+    /// Lets all links carry large packets again. Stalled connections stay broken.
+    pub fn carry_large_packets(&mut self) {
+        self.fault("carry_large_packets", json!({}));
+        self.links.carry_large_packets();
+    }
+
     /// Holds all messages between two nodes until [`Cluster::release`]. They are delayed, but not lost.
     pub fn hold(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));
@@ -318,7 +331,7 @@ impl Cluster {
     }
 
     /// Gives a client the least latency to every node, so that its session can outrun replication.
-    pub(crate) fn place_near_all_nodes(&mut self, client: &Host) {
+    pub fn place_near_all_nodes(&mut self, client: &Arc<str>) {
         for node in self.nodes.values() {
             self.sim.set_link_latency(&**client, &*node.host, self.layout.near.0);
         }

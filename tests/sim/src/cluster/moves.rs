@@ -63,7 +63,7 @@ impl MoveStep {
 
 impl Cluster {
     /// The version of a node's directory; `None` while it is down.
-    pub(crate) fn directory_version(&self, node: u32) -> Option<u64> {
+    pub fn directory_version(&self, node: u32) -> Option<u64> {
         Some(self.running(node)?.directory().version())
     }
 

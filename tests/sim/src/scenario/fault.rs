@@ -73,9 +73,22 @@ pub(crate) enum Kind {
     /// A node is isolated until it needs snapshots. Then nodes repeatedly lose power at some step of a
     /// snapshot.
     CrashInSnapshot,
+    /// Both directions between two nodes are cut.
+    CutLink,
+    /// A node cannot connect to one other node.
+    Firewall,
+    /// The link between two nodes is cut repeatedly.
+    Flapping,
+    /// The link between two nodes drops large packets.
+    LargePackets,
 }
 
 impl Kind {
+    /// The further kinds of a run with detours. Each occurs at most once in it.
+    pub(crate) const OF_ONE_LINK: [Self; 4] =
+        [Self::CutLink, Self::Firewall, Self::Flapping, Self::LargePackets];
+
+    /// The kinds that any run can have.
     pub(crate) const ALL: [Self; 27] = [
         Self::Kill,
         Self::PowerLoss,
@@ -136,6 +149,10 @@ impl Kind {
             Self::Transfer => "transfer",
             Self::TransferStorm => "transfer storm",
             Self::CrashInSnapshot => "crash in snapshot",
+            Self::CutLink => "cut link",
+            Self::Firewall => "firewall",
+            Self::Flapping => "flapping",
+            Self::LargePackets => "large packets",
         }
     }
 }
@@ -165,6 +182,10 @@ pub(crate) enum Action {
     SlowDisk(u32, Duration),
     Cut(Party, Party),
     Heal(Party, Party),
+    AddFirewall(u32, u32),
+    RemoveFirewalls,
+    DropLargePackets(u32, u32),
+    CarryLargePackets,
     Hold(u32, u32),
     Release(u32, u32),
     Pause(u32),
@@ -286,6 +307,18 @@ pub(crate) fn draw(
             }
         }
         Kind::OneWay => steps.one_way(one, other),
+        Kind::CutLink => steps.partition(one, other),
+        Kind::Firewall => steps.lasting(Action::AddFirewall(one, other), Action::RemoveFirewalls),
+        Kind::Flapping => {
+            while steps.from < until {
+                steps.until = until.min(steps.from + between(random, 300, 2_500));
+                steps.partition(one, other);
+                steps.from = steps.until + between(random, 200, 1_500);
+            }
+        }
+        Kind::LargePackets => {
+            steps.lasting(Action::DropLargePackets(one, other), Action::CarryLargePackets);
+        }
         Kind::Mute => {
             nodes[1..].iter().for_each(|other| steps.one_way(one, *other));
             steps.drop_replies(one, targets.clients);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use latitude_client::wire;
+use latitude_node::Detours;
 use plan::Plan;
 use round::Round;
 
@@ -49,8 +50,9 @@ impl Findings {
     }
 }
 
-pub(super) fn play(seed: u64, trace: &mut Option<Trace>) -> Result<Outcome> {
-    let plan = Plan::of(seed);
+pub(super) fn play(seed: u64, detours: Detours, trace: &mut Option<Trace>) -> Result<Outcome> {
+    let mut plan = Plan::of(seed);
+    plan.layout.detours = detours;
     let mut cluster = Cluster::new(plan.layout.clone());
     *trace = Some(cluster.trace().clone());
     cluster.trace().log(Kind::Fault, &"plan".into(), &"cluster".into(), &format!("{plan:?}"));

@@ -114,6 +114,10 @@ impl Nemesis {
                 let (from, to) = (self.host(cluster, from), self.host(cluster, to));
                 cluster.heal_hosts(&from, &to);
             }
+            Action::AddFirewall(from, to) => cluster.add_firewall(from, to),
+            Action::RemoveFirewalls => cluster.remove_firewalls(),
+            Action::DropLargePackets(a, b) => cluster.drop_large_packets(a, b),
+            Action::CarryLargePackets => cluster.carry_large_packets(),
             Action::Hold(a, b) => cluster.hold(a, b),
             Action::Release(a, b) => cluster.release(a, b),
             Action::Pause(node) => cluster.pause(node),

@@ -2,14 +2,14 @@
 //! check the promise of each side.
 //!
 //! ```text
-//!   sessions at every node ─▶ import ─▶ cut ─▶ the same sessions ─▶ restart in the cut ─▶ new sessions
+//!   sessions at every node ─▶ broken links ─▶ import ─▶ cut ─▶ the same sessions ─▶ restart in the cut ─▶ new sessions
 //! ```
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
-use latitude_checker::availability::{Probe, Promise, Reach, first_key, writes_in_faults};
+use latitude_checker::availability::{Probe, Promise, Reach, Relays, first_key, writes_in_faults};
 use latitude_client::{Session, wire};
 use latitude_node::Limits;
 use rand::RngExt;
@@ -17,7 +17,7 @@ use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
 use super::probes::{PAUSE, ProbedRanges};
-use super::{SERVED_WITHIN, STANDARD};
+use super::{SERVED_WITHIN, STANDARD, broken_links};
 use crate::cluster::{Cluster, Crash, Layout};
 use crate::workload::everywhere;
 
@@ -73,7 +73,7 @@ impl Outage {
     }
 
     /// Runs the phase on a healthy cluster, and leaves the cut in place.
-    pub(super) fn run(&self, cluster: &mut Cluster) -> Result<()> {
+    pub(super) fn run(&self, cluster: &mut Cluster, relays: Relays) -> Result<()> {
         end_moves(cluster)?;
         self.create_keyspaces(cluster)?;
         let nodes = cluster.layout().nodes;
@@ -89,6 +89,9 @@ impl Outage {
         let probes = (1..=nodes).flat_map(sessions_at).collect();
         let probes =
             self.probed.probe(cluster, probes, |_| Some(promise(Reach::All, SERVED_WITHIN)))?;
+        if relays != Relays::Off {
+            broken_links::run(cluster, relays, self.probed, excused)?;
+        }
         self.import(cluster)?;
         self.cut(cluster);
         let probes = self.probed.probe(cluster, probes, |node| {

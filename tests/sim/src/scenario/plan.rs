@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use latitude_consensus::Step;
+use latitude_node::Detours;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -57,11 +58,16 @@ pub(crate) struct Unavailable {
 }
 
 impl Plan {
-    pub(crate) fn of(seed: u64, length: Length) -> Self {
+    #[cfg(test)]
+    fn of(seed: u64, length: Length) -> Self {
+        Self::with_detours(seed, length, super::detours_through(super::relays_of(seed)))
+    }
+
+    pub(crate) fn with_detours(seed: u64, length: Length, detours: Detours) -> Self {
         let random = |name| random_of(seed, name);
         let leases = derive(seed, "read mode").is_multiple_of(3);
         let applications = has_applications(seed, length);
-        let layout = layout(seed, length, leases, &mut random("layout"));
+        let layout = layout(seed, length, leases, &mut random("layout")).with_detours(detours);
         let workload = with_local(workload(&layout, &mut random("workload")), &mut random("local"));
         // If all clients use one element, every node should be able to serve it.
         let everywhere = workload.one_element && layout.nodes > 3;
@@ -135,6 +141,14 @@ impl Plan {
             let mut steps = fault::draw(kind, from, lasts / 4, &targets, more);
             steps.extend(more.random::<bool>().then_some((from, Action::SplitRange)));
             drawn.push((from, kind, steps));
+        }
+        // With detours, two links break for long enough to get a relay.
+        let links = &mut random_of(seed, "links");
+        let mut link_kinds = Kind::OF_ONE_LINK;
+        link_kinds.shuffle(links);
+        for kind in link_kinds.into_iter().take(if detours == Detours::Off { 0 } else { 2 }) {
+            let from = lasts.mul_f64(links.random::<f64>() / 2.0);
+            drawn.push((from, kind, fault::draw(kind, from, lasts / 3, &targets, links)));
         }
         drawn.sort_by_key(|(from, ..)| *from);
         let faults = drawn.iter().map(|(_, kind, _)| *kind).collect();
@@ -406,6 +420,22 @@ mod tests {
             let unavailable = plan.unavailable.len() as u32;
             assert!(2 * unavailable < plan.layout.nodes && unavailable > 0, "seed {seed}");
         }
-        assert_eq!(drawn.len(), Kind::ALL.len());
+        assert_eq!(drawn.len(), Kind::ALL.len() + Kind::OF_ONE_LINK.len());
+    }
+
+    #[test]
+    fn detours_only_add_steps_to_a_plan() {
+        let [off, any] = [Detours::Off, Detours::Any]
+            .map(|detours| Plan::with_detours(1, Length::Short, detours));
+        assert!(off.steps.iter().all(|step| any.steps.contains(step)));
+        assert_eq!(any.faults.len(), off.faults.len() + 2);
+    }
+
+    #[test]
+    fn the_quick_seeds_have_every_setting_of_detours() {
+        let drawn = crate::scenario::QUICK.map(|seed| Plan::of(seed, Length::Short).layout.detours);
+        for detours in [Detours::Any, Detours::SameRegions, Detours::Off] {
+            assert!(drawn.contains(&detours), "{detours:?}");
+        }
     }
 }

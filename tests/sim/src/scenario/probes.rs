@@ -91,9 +91,9 @@ impl ProbedRanges {
 
     fn command(&self, probe: &Probe, within: Duration) -> Result<wire::Command> {
         let request = probe.request();
-        let key = request.key.into();
+        let (key, value) = (request.key.into(), probe.value.clone().into());
         let operation = match request.is_write {
-            true => Operation::Put(wire::Put { key, value: "v".into(), ..wire::Put::default() }),
+            true => Operation::Put(wire::Put { key, value, ..wire::Put::default() }),
             false => Operation::Get(wire::Get { key }),
         };
         Ok(wire::Command {
