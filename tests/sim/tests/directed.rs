@@ -4,6 +4,7 @@ mod admin;
 mod adversary;
 mod audits;
 mod background;
+mod broken_links;
 mod catalog;
 mod causes;
 mod central;
