@@ -43,7 +43,7 @@ pub use api::service::standby::Standby;
 pub use cluster::peers::Decompressor;
 pub use control::table_removal::TableRemoval;
 pub use host::adapters;
-pub use host::config::{Limits, NodeConfig, ReadMode};
+pub use host::config::{Detours, Limits, NodeConfig, ReadMode};
 pub use host::ports::{Console, CpuMeter, Ports, Process, Secrets, StallMeter};
 pub use host::tasks::current_task_name;
 pub use latitude_placement::load::{Cpu, Thresholds};

@@ -51,6 +51,28 @@ impl From<ReadMode> for latitude_node::ReadMode {
     }
 }
 
+/// The nodes that may relay a broken link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Detours {
+    /// Also nodes in a third region
+    Any,
+    /// Only nodes in the regions of the two ends
+    SameRegions,
+    /// No node
+    Off,
+}
+
+impl From<Detours> for latitude_node::Detours {
+    fn from(detours: Detours) -> Self {
+        match detours {
+            Detours::Any => Self::Any,
+            Detours::SameRegions => Self::SameRegions,
+            Detours::Off => Self::Off,
+        }
+    }
+}
+
 /// Runs the node until SIGTERM, SIGINT or a fatal error.
 pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.settings.log_format, &options.settings.log_level)?;
@@ -243,6 +265,7 @@ fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig
         advertise: advertised,
         join: settings.join.iter().map(ToString::to_string).collect(),
         settings: timeouts.validated(settings.round_trip_max.0)?,
+        detours: settings.detours.into(),
         read_mode: settings.read_mode.into(),
         max_clock_offset: settings.max_clock_offset.0,
         limits: Limits {

@@ -35,6 +35,7 @@ mod nodes;
 mod offers;
 mod old_directories;
 mod overload;
+mod paths;
 mod paused_replica;
 mod predictions;
 mod prompt_commits;

@@ -40,8 +40,7 @@ pub(crate) fn is_forwarded<T>(request: &Request<T>) -> bool {
 
 /// A client for another node's admin service.
 pub(crate) fn admin_client(cluster: &Cluster, node: NodeId) -> Result<AdminClient<Channel>, Error> {
-    let address = cluster.peers.address_of(node).unwrap_or_default();
-    let channel = cluster.peers.channel(&address);
+    let channel = cluster.peers.channel(node);
     channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
 }
 

@@ -21,6 +21,7 @@ use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
+use super::peers::PathWatch;
 use super::replica_choice::Distances;
 use crate::host::Host;
 
@@ -115,7 +116,7 @@ impl Cluster {
         let Ok(own) = self.node() else { return };
         let is_suspect = |node: &NodeId| {
             let state = self.peers.state(*node);
-            let time_limit = SUSPECT_AFTER + 3 * state.round_trip.unwrap_or_default();
+            let time_limit = state.silence_limit();
             match state.last_seen() {
                 Some(seen) => seen.max(awake_since).elapsed() > time_limit,
                 // The peer has sent nothing since the start, or its process has ended.
@@ -128,11 +129,17 @@ impl Cluster {
         silences.report(own, suspects);
     }
 
+    /// The round trip to a peer, unless it has a detour. The Raft timing need not allow for that.
+    fn direct_round_trip(&self, node: NodeId) -> Option<Duration> {
+        let state = self.peers.state(node);
+        state.round_trip.filter(|_| !state.is_detoured())
+    }
+
     /// The warning of `admin status` while a live node is further away than Raft's timing allows.
     pub(crate) fn distance_warning(&self) -> Option<String> {
         self.node().ok()?;
         let live = self.other_nodes().into_iter().filter(|node| self.is_live(*node));
-        let measured = live.filter_map(|node| Some((self.peers.state(node).round_trip?, node)));
+        let measured = live.filter_map(|node| Some((self.direct_round_trip(node)?, node)));
         let (round_trip, node) = measured.max()?;
         let (measured, planned) =
             (round_trip.as_millis(), round_trip_planned(&self.host).as_millis());
@@ -159,13 +166,16 @@ impl Distances for Cluster {
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let every = cluster.ping_interval();
     let mut too_far = BTreeSet::new();
+    let paths = PathWatch(cluster.peers.clone());
     loop {
         cluster.pauses.tick(cluster.tick_gap_max());
         warn_of_distance(&cluster, &mut too_far);
         let time_limit = cluster.liveness_timeout();
         let pace = cluster.pace.lock().report();
+        let others = cluster.other_nodes();
+        paths.tick(&others);
 
-        for node in cluster.other_nodes() {
+        for node in others {
             let peers = cluster.peers.clone();
             cluster.host.tasks.spawn("ping", async move {
                 // A failed ping shows as a missing reply.
@@ -184,7 +194,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 fn warn_of_distance(cluster: &Cluster, too_far: &mut BTreeSet<NodeId>) {
     let most = round_trip_planned(&cluster.host);
     for node in cluster.other_nodes() {
-        let Some(round_trip) = cluster.peers.state(node).round_trip else { continue };
+        let Some(round_trip) = cluster.direct_round_trip(node) else { continue };
         if round_trip <= most {
             too_far.remove(&node);
         } else if too_far.insert(node) {

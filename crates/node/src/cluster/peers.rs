@@ -7,7 +7,8 @@
 //!
 //! [`link`] runs the streams, [`calls`] matches replies to requests and [`transfer`] tracks their progress.
 //! [`messages`] and [`forwarding`] have the requests, [`addresses`] finds the peers and [`offsets`] compares their
-//! clocks. [`compression`] shrinks messages between regions. This file holds the state of each peer.
+//! clocks. [`compression`] shrinks messages between regions, and [`path`] routes them around a broken link. This file
+//! holds the state of each peer.
 
 mod addresses;
 mod backlog;
@@ -18,6 +19,7 @@ mod forwarding;
 mod link;
 mod messages;
 mod offsets;
+mod path;
 mod ping;
 mod transfer;
 pub(crate) mod tunnel;
@@ -36,7 +38,6 @@ use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
 use self::addresses::ReportedAddress;
 pub(crate) use self::addresses::{address_from, region_addresses};
@@ -45,12 +46,15 @@ pub use self::compression::Decompressor;
 pub(crate) use self::forwarding::Forwarded;
 use self::forwarding::Parked;
 use self::link::{Lane, Link};
+use self::path::Path;
+pub(crate) use self::path::{NoDetour, PathReport, PathWatch};
 pub(crate) use self::transfer::{PART_LEN_MIN, REPORT_INTERVAL};
 pub(crate) use self::tunnel::TunnelRefusal;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
+use crate::cluster::liveness::SUSPECT_AFTER;
 use crate::host::Host;
 use crate::host::log_throttle::LogThrottle;
 
@@ -61,8 +65,12 @@ pub(crate) struct PeerState {
     pub(crate) last_reply: Option<Instant>,
     /// The smallest of its recent round trips. It grows under load, so timeouts derive from it.
     pub(crate) round_trip: Option<Duration>,
-    /// Its round trip without load, for placement, batching and admission.
+    /// Its round trip without load, for batching and admission.
     pub(crate) distance: distance::Distance,
+    /// The same on the direct path, for placement. A detour must not move leaders and voters.
+    pub(crate) direct_distance: distance::Distance,
+    /// Set while its connections pass through a relay.
+    tunnel: Option<TunnelTiming>,
     /// The feature level in its greeting. 0 before the first greeting.
     pub(crate) level: u32,
     /// It accepts appends with thin entries.
@@ -91,7 +99,58 @@ pub(crate) struct PeerState {
     is_refused: bool,
 }
 
+/// The progress of measuring a tunnel's round trip. The first pings also wait for its handshakes.
+#[derive(Clone, Copy, Debug)]
+enum TunnelTiming {
+    Opening,
+    OpenSince(Instant),
+    Measured,
+}
+
 impl PeerState {
+    /// Whether this node's connections to it pass through a relay.
+    pub(crate) fn is_detoured(&self) -> bool {
+        self.tunnel.is_some()
+    }
+
+    /// The time without a message after which it counts as silent.
+    pub(super) fn silence_limit(&self) -> Duration {
+        SUSPECT_AFTER + 3 * self.round_trip.unwrap_or_default()
+    }
+
+    /// The same for the direct path, also during a detour.
+    fn direct_silence_limit(&self) -> Duration {
+        Self { round_trip: self.direct_distance.so_far().or(self.round_trip), ..*self }
+            .silence_limit()
+    }
+
+    fn replies_directly(&self, within: Duration) -> bool {
+        let is_recent = self.last_reply.is_some_and(|reply| reply.elapsed() <= within);
+        is_recent && !self.is_disconnected && !self.is_detoured()
+    }
+
+    fn observe_ping(&mut self, sent: Instant, received: Instant) {
+        let round_trip = received - sent;
+        match self.tunnel {
+            None => self.direct_distance.observe(round_trip),
+            Some(TunnelTiming::Opening) => {
+                self.tunnel = Some(TunnelTiming::OpenSince(received));
+                return;
+            }
+            Some(TunnelTiming::OpenSince(opened)) if sent < opened => return,
+            // Both estimates rise too slowly for a new path, so they start again.
+            Some(TunnelTiming::OpenSince(_)) => {
+                (self.round_trip, self.distance) = Default::default();
+                self.tunnel = Some(TunnelTiming::Measured);
+            }
+            Some(TunnelTiming::Measured) => {}
+        }
+        // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
+        let eased = self.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
+        self.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
+        self.distance.observe(round_trip);
+    }
+
     /// The time of its last message. `None` if there was none, or its process has ended since.
     pub(crate) fn last_seen(&self) -> Option<Instant> {
         self.last_reply.max(self.last_request).filter(|_| !self.is_refused)
@@ -120,7 +179,7 @@ struct Inner {
     connection_timeout: Duration,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
     parked: Mutex<Parked>,
-    channels: Mutex<BTreeMap<String, Channel>>,
+    paths: Mutex<BTreeMap<NodeId, Path>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
     /// Over all `states`. They change under its lock.
     round_trip_max: distance::Largest,
@@ -157,7 +216,7 @@ impl Peers {
                 .max(Duration::from_secs(1)),
             links: Mutex::default(),
             parked: Mutex::default(),
-            channels: Mutex::default(),
+            paths: Mutex::default(),
             states: Mutex::default(),
             round_trip_max: Default::default(),
             distance_max: Default::default(),
@@ -204,14 +263,21 @@ impl Peers {
         self.inner.distance_max.get()
     }
 
-    fn observe_round_trip(&self, node: NodeId, round_trip: Duration) {
+    fn on_new_path(&self, node: NodeId, is_tunnel: bool) {
+        self.update_round_trip(node, |state| {
+            if state.is_detoured() {
+                state.distance = state.direct_distance;
+                state.round_trip = state.distance.so_far();
+            }
+            state.tunnel = is_tunnel.then_some(TunnelTiming::Opening);
+        });
+    }
+
+    fn update_round_trip(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
         let mut states = self.inner.states.lock();
         let state = states.entry(node).or_default();
         let before = *state;
-        // Track a recent minimum: a slow reply indicates a busy machine, not a long distance.
-        let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
-        state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
-        state.distance.observe(round_trip);
+        change(state);
         let after = *state;
         let round_trips = states.values().filter_map(|state| state.round_trip);
         self.inner.round_trip_max.update(before.round_trip, after.round_trip, round_trips);

@@ -22,6 +22,8 @@ pub struct NodeConfig {
     pub advertise: Option<Address>,
     /// The addresses of nodes to join. If empty, the node forms its own cluster.
     pub join: Vec<String>,
+    /// The nodes that may relay a broken link. Must be the same on every node.
+    pub detours: Detours,
     /// Whether the HTTP API serves other machines and proxies without TLS.
     pub http_api: bool,
     /// Further host names that HTTP requests may use without TLS.
@@ -50,6 +52,29 @@ pub struct NodeConfig {
     pub recover: bool,
     /// The highest feature level that `init` enables, at least 6. The simulation uses it to run an unfinished upgrade.
     pub founding_level: Option<u32>,
+}
+
+/// The nodes that may carry the traffic of a broken link between two others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Detours {
+    /// Also those in a third region, for a link between two regions.
+    #[default]
+    Any,
+    /// Only those in the regions of the link's ends.
+    SameRegions,
+    /// None.
+    Off,
+}
+
+impl Detours {
+    /// The name in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Any => "any",
+            Self::SameRegions => "same-regions",
+            Self::Off => "off",
+        }
+    }
 }
 
 /// How a leader confirms its leadership for a strict read.

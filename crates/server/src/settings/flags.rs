@@ -12,7 +12,7 @@ use latitude_cli::units::{ByteCount, Lifetime, Millis};
 use super::schema::Row;
 use super::storage::TableCompression;
 use super::table::{Flags, ROWS};
-use crate::start::ReadMode;
+use crate::start::{Detours, ReadMode};
 use crate::telemetry::{LogFilter, LogFormat};
 
 /// The flags of `latitude start`.
@@ -135,7 +135,7 @@ macro_rules! single_values {
 }
 
 single_values!(u32, String, PathBuf, Address, PlaceName, ByteCount, Lifetime, Millis);
-single_values!(ReadMode, TableCompression, LogFormat, LogFilter);
+single_values!(Detours, ReadMode, TableCompression, LogFormat, LogFilter);
 
 /// The flag alone means `true`.
 impl FlagValue for bool {

@@ -10,7 +10,7 @@ use latitude_cli::units::{ByteCount, Lifetime, Millis};
 use super::memory::{self, Shares};
 use super::schema::{self, settings};
 use super::storage::{self, TableCompression};
-use crate::start::ReadMode;
+use crate::start::{Detours, ReadMode};
 use crate::telemetry::{LogFilter, LogFormat};
 
 settings! {
@@ -46,6 +46,12 @@ settings! {
         /// With --join, a new cluster waits until you run `latitude init` once. Without it, the node forms a cluster
         /// of one node.
         join: Vec<Address> { value: "ADDR", default: "" => Vec::new() }
+
+        /// The nodes that may carry the traffic of a broken link between two others
+        ///
+        /// With any, traffic between two regions may cross a third. With same-regions, the relay must be in the region of
+        /// one end. Traffic within a region never leaves it. Set the same value on every node.
+        detours: Detours { value: "RELAYS", default: "any" => Detours::Any }
 
         /// Move replicas automatically: to new nodes, off full disks and away from failed nodes
         ///

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use latitude_client::wire;
+use latitude_node::Detours;
 use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
@@ -15,7 +16,8 @@ fn with_round_trips(ms: [u64; 3], check: impl AsyncFnOnce(&Script) -> Result<()>
     let one_way = |round_trip: u64| {
         (Duration::from_millis(round_trip / 2), Duration::from_millis(round_trip / 2))
     };
-    let mut layout = Layout { rebalance: true, far: one_way(220), ..regions(1) };
+    let mut layout =
+        Layout { rebalance: true, far: one_way(220), ..regions(1) }.with_detours(Detours::Any);
     layout.thresholds.window = 4 * SECOND;
     play(layout, split_at(&["b", "c", "d", "e", "f"]), async move |script| {
         script
@@ -42,6 +44,10 @@ fn leaders_move_to_the_central_region_and_stay_there() {
         let central = leaders(script).await?;
         ensure!(central.iter().all(|(leader, _)| *leader == 3), "{central:?}");
         sleep(10 * SECOND).await;
+        ensure!(leaders(script).await? == central);
+        // Measured along this detour, ap would be the central region.
+        script.on(|cluster| cluster.partition(2, 3)).await;
+        sleep(30 * SECOND).await;
         ensure!(leaders(script).await? == central);
         Ok(())
     });

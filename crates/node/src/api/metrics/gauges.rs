@@ -58,6 +58,10 @@ const GAUGES: &[Reading] = &[
     ("healthy", "1 if `admin status` on this node reports a healthy cluster", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))
     }),
+    ("detours", "Peers that this node reaches through a relay", |at| {
+        let paths = at.services.cluster.peers.path_reports();
+        paths.iter().filter(|path| path.relay.is_some()).count() as u64
+    }),
     ("ranges", "Ranges of the cluster", |at| at.directory.ranges().count() as u64),
     (
         "ranges_without_quorum",

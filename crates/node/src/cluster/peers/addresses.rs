@@ -1,10 +1,7 @@
-//! The address of each peer, and the channels for unary calls to it.
-
-use std::sync::Arc;
+//! The address of each peer, and the clients for unary calls to it.
 
 use latitude_consensus::TransportError;
 use latitude_directory::Address;
-use latitude_rpc::net;
 use latitude_rpc::pb::peer as pb;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_types::NodeId;
@@ -22,30 +19,6 @@ pub(super) struct ReportedAddress {
 }
 
 impl Peers {
-    /// A channel for one unary call to an address, which is counted here. The connection is kept until a
-    /// connection to the node there breaks.
-    pub(crate) fn channel(&self, address: &str) -> Result<Channel, TransportError> {
-        self.inner.host.metrics.traffic.observe_unary();
-        let mut channels = self.inner.channels.lock();
-        if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
-        }
-        let channel =
-            net::channel(Arc::clone(&self.inner.host.net), address, self.inner.connection_timeout)
-                .map_err(|error| TransportError(format!("invalid address {address}: {error}")))?;
-        channels.insert(address.to_string(), channel.clone());
-        Ok(channel)
-    }
-
-    /// Drops the cached channel to a node, so that the next unary call opens a new connection. Calls in
-    /// flight keep the old one. A fault that stalls one connection usually stalls all, and this one is used
-    /// too rarely to detect that.
-    pub(super) fn renew_channel(&self, node: NodeId) {
-        if let Some(address) = self.address_of(node) {
-            self.inner.channels.lock().remove(&address);
-        }
-    }
-
     /// The address of a node, as seen from this region.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         Some(self.addresses_of(node)?.seen_from(&self.inner.host.config.region).to_string())
@@ -79,10 +52,7 @@ impl Peers {
 
     /// A client for one unary call to a node.
     pub(crate) fn client(&self, node: NodeId) -> Result<PeerClient<Channel>, TransportError> {
-        let address = self
-            .address_of(node)
-            .ok_or_else(|| TransportError(format!("{node} is not in the directory")))?;
-        Ok(client(self.channel(&address)?))
+        self.channel(node).map(client)
     }
 }
 

@@ -65,8 +65,13 @@ impl Peers {
     pub(super) fn prepare_forwarding(&self, node: NodeId) {
         let is_open = self.inner.links.lock().contains_key(&(node, Lane::Commands));
         if !is_open && self.forwards_in_frames() {
-            drop(self.call_node(MessageKind::Ping, node, RangeId(0), Lane::Commands, Bytes::new()));
+            drop(self.open_lane(node, Lane::Commands));
         }
+    }
+
+    /// Queues an empty ping, for which the lane connects if it must.
+    pub(super) fn open_lane(&self, node: NodeId, lane: Lane) -> PendingReply {
+        self.call_node(MessageKind::Ping, node, RangeId(0), lane, Bytes::new())
     }
 
     /// Queues an encoded command. It is not sent if the result is dropped while the command is in the queue.

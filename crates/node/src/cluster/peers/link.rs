@@ -6,6 +6,8 @@
 //!
 //! A call has no timeout. A connection is broken only when it awaits replies and receives nothing, not even a part of
 //! a frame. The peer sends empty frames while it receives a request or works on one.
+//!
+//! When the [path](super::path) changes, a link reconnects without a pause.
 
 use std::iter::successors;
 use std::pin::pin;
@@ -30,8 +32,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::addresses::client;
 use super::backlog::Backlog;
 use super::calls::{Call, CallsInFlight, Failure, PendingReply};
+use super::path::Route;
 use super::transfer::Transfer;
-use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers};
+use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers, TunnelRefusal};
 
 /// The first and the longest pause before a reconnect. The pause doubles after each failure.
 pub(super) const RECONNECT_PAUSE: (Duration, Duration) =
@@ -131,7 +134,7 @@ impl Peers {
 
     /// Makes the next commands for a node use new connections. A fault that stalls one connection usually stalls all,
     /// and a client should not wait for an idle link to detect that, or for the pause before a reconnect.
-    fn renew_forwarding(&self, node: NodeId) {
+    pub(super) fn renew_forwarding(&self, node: NodeId) {
         let mut links = self.inner.links.lock();
         for lane in [Lane::Commands, Lane::Writes, Lane::LargeCommands, Lane::LargeReplies] {
             links.remove(&(node, lane));
@@ -152,9 +155,21 @@ impl Peers {
             let mut calls = CallsInFlight::new(lane.to_wire());
             calls.add(first);
             let connected = Instant::now();
-            let error =
-                self.run_connection(node, lane.to_wire(), &mut queue, &mut calls, &transfer).await;
+            let (route, class) = (self.route(node), lane.to_wire());
+            let error = tokio::select! {
+                biased;
+                () = route.closed.cancelled() => path_changed(node),
+                error = self.run_connection(node, class, &route, &mut queue, &mut calls, &transfer) => error,
+            };
             tracing::debug!(peer = %node, ?lane, %error, "connection ended");
+            if route.relay.is_some() && class == pb::Class::Heartbeat {
+                self.on_lane_failed(node, &route, false);
+            }
+            if route.retired.is_cancelled() {
+                calls.fail(&error);
+                pause = RECONNECT_PAUSE.0;
+                continue;
+            }
             // The end of a replaced link is no reason to replace its successor.
             if !queue.is_closed() {
                 self.renew_channel(node);
@@ -171,6 +186,7 @@ impl Peers {
                 tokio::select! {
                     biased;
                     () = &mut again => break,
+                    () = route.retired.cancelled() => break,
                     call = queue.recv() => match call {
                         Some(call) => call.refuse(&error),
                         None => return,
@@ -186,6 +202,7 @@ impl Peers {
         &self,
         node: NodeId,
         class: pb::Class,
+        route: &Route,
         queue: &mut mpsc::UnboundedReceiver<Call>,
         calls: &mut CallsInFlight,
         transfer: &Mutex<Transfer>,
@@ -198,7 +215,7 @@ impl Peers {
             return TransportError(format!("{node} is not in the directory"));
         };
         let (channel, socket) = match net::channel_with_progress(
-            Arc::clone(&self.inner.host.net),
+            Arc::new(route.clone()),
             &address,
             self.inner.connection_timeout,
         ) {
@@ -232,33 +249,37 @@ impl Peers {
                 {
                     tracing::warn!(peer = %node, address, reason, "cannot connect");
                 }
-                self.update_state(node, |state| {
-                    state.is_disconnected = true;
-                    state.is_refused |= nothing_listens(&status);
-                });
-                self.not_reached(node);
+                self.on_not_connected(node, route, Some(&status));
                 return broken("refused", &status.message());
             }
             Err(_) => {
-                self.not_reached(node);
+                self.on_not_connected(node, route, None);
                 return TransportError(format!(
                     "{node}: no connection within {:?}",
                     self.inner.connection_timeout
                 ));
             }
         };
+        if class == pb::Class::Heartbeat {
+            self.on_pings_connected(node, route, &address);
+        }
         let sent = self.inner.host.metrics.traffic.of(class);
         let mut silent_since = Instant::now();
         // Moved only when it fires, so that a frame touches no timer.
         let mut silence_check = pin!(sleep(self.inner.connection_timeout));
         let mut is_replaced = false;
+        // A call on a new path must not overtake one on this path, so it waits in the queue until this connection ends.
+        // Forwarded commands have no order: their new link starts at once, and this one finishes all its calls.
+        let is_ordered = class != pb::Class::Forward;
+        let mut retired = pin!(route.retired.cancelled());
+        let mut drained_by = None;
         let (mut compressor, mut decompressor) =
             (Compressor::for_requests(), Decompressor::default());
         while !(is_replaced && calls.is_empty()) {
-            let bytes = calls.gather(queue);
+            let bytes = if is_replaced { 0 } else { calls.gather(queue) };
             let ready = calls.has_unsent();
             let held = calls.held_until(bytes, || self.state(node).distance.so_far());
-            if ready && held.is_none() && calls.is_shared() {
+            if ready && held.is_none() && calls.is_shared() && !is_replaced {
                 yield_now().await;
                 calls.gather(queue);
             }
@@ -267,6 +288,12 @@ impl Peers {
             let awaits_replies = !calls.is_empty();
             tokio::select! {
                 biased;
+                () = &mut retired, if is_ordered && !is_replaced => {
+                    is_replaced = true;
+                    // The interval covers a tunnel's round trip. Only long polls and large messages take longer.
+                    drained_by = Some(Instant::now() + self.inner.host.config.settings.heartbeat_interval);
+                }
+                Some(()) = OptionFuture::from(drained_by.map(sleep_until)) => return path_changed(node),
                 received = incoming.message() => match received {
                     Ok(Some(mut frame)) => {
                         if let Err(error) = decompressor.restore(&mut frame.messages) {
@@ -311,6 +338,7 @@ impl Peers {
                     let limit = self.inner.connection_timeout + transmit_time(calls.bytes());
                     if silent_since.elapsed() >= limit {
                         Mark::ConnectionSilent.hit();
+                        self.on_lane_failed(node, route, true);
                         return TransportError(format!("{node}: no reply within {limit:?}"));
                     }
                     let latest = Instant::now() + self.inner.connection_timeout;
@@ -319,6 +347,22 @@ impl Peers {
             }
         }
         TransportError(format!("{node}: the link was replaced"))
+    }
+
+    /// Records a failed connection attempt. Without a status, it has timed out.
+    fn on_not_connected(&self, node: NodeId, route: &Route, status: Option<&tonic::Status>) {
+        // The failure of a tunnel proves nothing about the peer's process or address.
+        if route.relay.is_none() && !route.retired.is_cancelled() {
+            self.update_state(node, |state| {
+                state.is_disconnected |= status.is_some();
+                state.is_refused |= status.is_some_and(nothing_listens);
+            });
+            self.not_reached(node);
+        }
+        // The relay has reserved a tunnel for each lane, but a replaced link may still hold this one.
+        if status.and_then(|status| TunnelRefusal::find(status)) != Some(TunnelRefusal::Full) {
+            self.on_lane_failed(node, route, false);
+        }
     }
 
     /// Handles a frame of replies. The peer's clock is merged before any reply has an effect (INV-2).
@@ -364,6 +408,10 @@ impl Peers {
         }
         Ok(())
     }
+}
+
+fn path_changed(node: NodeId) -> TransportError {
+    TransportError(format!("{node}: the path to the node has changed"))
 }
 
 /// Whether a call failed because nothing listens at the address.

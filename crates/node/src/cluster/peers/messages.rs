@@ -11,7 +11,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::link::Lane;
-use super::ping::{Ping, Pong};
+use super::ping::{Ping, Pong, is_padded};
 use super::{Peers, STORE_REMOVED};
 use crate::host::frames::gather::NEAR;
 
@@ -27,9 +27,9 @@ impl Peers {
         let to = ReplicaId { node, ..ReplicaId::default() };
         let (kind, body) = (pb::MessageKind::Ping, Ping { pace }.encode());
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
-        let round_trip = sent.elapsed();
+        let received = Instant::now();
         self.prepare_forwarding(node);
-        self.observe_round_trip(node, round_trip);
+        self.update_round_trip(node, |state| state.observe_ping(sent, received));
         self.update_state(node, |state| {
             state.pings_since_request = state.pings_since_request.saturating_add(1);
         });
@@ -49,6 +49,9 @@ impl Peers {
 
     /// Records the pace in a peer's ping, and returns the reply.
     pub(crate) fn on_ping(&self, node: NodeId, body: &[u8], declines_leaders: bool) -> Bytes {
+        if is_padded(body) {
+            return Bytes::copy_from_slice(body);
+        }
         let physical_us = self.inner.host.clock.hybrid().physical_us();
         let Some(Ping { pace }) = Ping::decode(body) else {
             return Pong { physical_us, ..Pong::default() }.encode();

@@ -3,11 +3,27 @@
 use bytes::Bytes;
 use latitude_placement::slowness::Pace;
 use latitude_types::NodeId;
+use rand::Rng;
 
 /// The first byte of a ping. An older release only checks that the body is not empty.
 const WITH_SUSPECTS: u8 = 1;
 /// An optional byte after the suspects. An older release ignores it, because it is no whole id.
 const DECLINES: u8 = 1;
+/// The first byte of a padded ping, whose reply repeats it. An older release sends an ordinary reply.
+const PADDED: u8 = 2;
+/// The length of a padded ping. It exceeds a jumbo frame.
+const PADDED_LEN: usize = 16 << 10;
+
+/// A ping that needs large packets, even on a link that compresses.
+pub(super) fn padded(random: &mut impl Rng) -> Bytes {
+    let mut body = vec![PADDED; PADDED_LEN];
+    random.fill_bytes(&mut body[1..]);
+    body.into()
+}
+
+pub(super) fn is_padded(body: &[u8]) -> bool {
+    body.len() == PADDED_LEN && body[0] == PADDED
+}
 
 /// A periodic ping.
 #[derive(PartialEq, Eq, Debug)]

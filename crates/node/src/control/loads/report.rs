@@ -92,7 +92,7 @@ fn stored_spans(kv: &Kv, keyspace: KeyspaceId) -> Option<Vec<StoredSpan>> {
 
 fn distances(kv: &Kv) -> Vec<Distance> {
     let measured = kv.cluster.other_nodes().into_iter().filter_map(|node| {
-        let round_trip = kv.cluster.peers.state(node).distance.get()?;
+        let round_trip = kv.cluster.peers.state(node).direct_distance.get()?;
         Some(Distance { node: node.0, round_trip_us: round_trip.as_micros() as u64 })
     });
     measured.collect()

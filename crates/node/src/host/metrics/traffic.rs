@@ -15,6 +15,7 @@ struct ClassLabels {
 pub(crate) struct Traffic {
     requests: Family<ClassLabels, Counter>,
     frames: Family<ClassLabels, Counter>,
+    pub(crate) path_switches: Counter,
     pub(crate) relayed_bytes: Counter,
 }
 
@@ -29,6 +30,7 @@ impl Traffic {
         let traffic = Self {
             requests: Family::default(),
             frames: Family::default(),
+            path_switches: Counter::default(),
             relayed_bytes: Counter::default(),
         };
         // A node without peers exports zeros.
@@ -48,6 +50,11 @@ impl Traffic {
             "peer_frames",
             "Frames of requests or replies that this node sent to other nodes",
             self.frames.clone(),
+        );
+        registry.register(
+            "path_switches",
+            "Detours that this node began or ended",
+            self.path_switches.clone(),
         );
         registry.register(
             "relayed_bytes",

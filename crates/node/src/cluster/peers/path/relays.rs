@@ -1,0 +1,146 @@
+//! Selects the nodes that may relay a link, and orders them.
+
+use std::time::Duration;
+
+use latitude_directory::Directory;
+use latitude_types::NodeId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::rule::{NoDetour, QUIET_AFTER};
+use crate::cluster::peers::Peers;
+use crate::host::config::Detours;
+
+/// A possible relay.
+#[derive(Clone, Debug)]
+pub(super) struct Candidate {
+    pub(super) node: NodeId,
+    pub(super) region: String,
+    is_in_third_region: bool,
+    round_trip: Duration,
+}
+
+impl Peers {
+    /// Whether the setting and the placement let `relay` carry the traffic from one node to another.
+    pub(crate) fn may_relay(&self, from: NodeId, relay: NodeId, to: NodeId) -> bool {
+        let (host, directory) = (&self.inner.host, self.inner.catalog.current());
+        let regions = [from, relay, to].map(|node| {
+            directory.node(node).filter(|_| !directory.is_gone(node)).map(|node| &*node.region)
+        });
+        let [Some(start), Some(middle), Some(end)] = regions else { return false };
+        // A node that has just joined knows no keyspace yet. As an end of the link, it relies on the relay's check.
+        let is_informed = directory.version() > 0 || relay != self.own();
+        let may_cross = || host.net.is_encrypted() || is_informed && !excludes(&directory, middle);
+        let are_distinct = from != relay && relay != to && from != to;
+        are_distinct && permits(host.config.detours, [start, middle, end], may_cross)
+    }
+
+    /// The permitted nodes that reply directly and do not suspect `peer`, the best first. There is at least one.
+    pub(super) fn candidates(&self, peer: NodeId) -> Result<Vec<Candidate>, NoDetour> {
+        let config = &self.inner.host.config;
+        if config.detours == Detours::Off {
+            return Err(NoDetour::Off);
+        }
+        let (own, directory) = (self.own(), self.inner.catalog.current());
+        let ends = [&config.region, &directory.node(peer).ok_or(NoDetour::NoRelay)?.region];
+        let (mut candidates, mut why_none) = (Vec::new(), NoDetour::NoRelay);
+        for node in directory.nodes().filter(|node| node.id != own && node.id != peer) {
+            let state = self.state(node.id);
+            // The same fault may have cut this node off, shortly before its own silence limit.
+            if !state.replies_directly(QUIET_AFTER) || self.silences().reports(node.id, peer) {
+                continue;
+            }
+            if !self.may_relay(own, node.id, peer) {
+                why_none = NoDetour::Forbidden;
+                continue;
+            }
+            candidates.push(Candidate {
+                node: node.id,
+                region: node.region.clone(),
+                is_in_third_region: !ends.contains(&&node.region),
+                round_trip: state.round_trip.unwrap_or(Duration::MAX),
+            });
+        }
+        if candidates.is_empty() { Err(why_none) } else { Ok(ranked(&candidates, own, peer)) }
+    }
+}
+
+fn permits(
+    setting: Detours,
+    [start, middle, end]: [&str; 3],
+    may_cross: impl FnOnce() -> bool,
+) -> bool {
+    match setting {
+        Detours::Off => false,
+        _ if middle == start || middle == end => true,
+        Detours::SameRegions => false,
+        // The replication of a home that survives only zones must stay in its region.
+        Detours::Any => start != end && may_cross(),
+    }
+}
+
+/// Whether any `--place` or home keeps data out of a region.
+fn excludes(directory: &Directory, region: &str) -> bool {
+    directory.keyspaces().any(|keyspace| {
+        let mut placed = keyspace.place.iter().chain(&keyspace.learners);
+        let mut homes = directory.homes(keyspace.id).iter();
+        !keyspace.place.is_empty() && placed.all(|replicas| replicas.region != region)
+            || homes.any(|home| !home.survives_region && home.region != region)
+    })
+}
+
+/// Puts the regions of the two ends first, and then the nearest. Within a region, each link has an order of its own, so
+/// that the links between two regions do not all fill the same relay.
+fn ranked(candidates: &[Candidate], own: NodeId, peer: NodeId) -> Vec<Candidate> {
+    let link = (u64::from(own.min(peer).0) << 32) | u64::from(own.max(peer).0);
+    let mut ranked = candidates.to_vec();
+    ranked.sort_by_cached_key(|candidate| {
+        let neighbours = candidates.iter().filter(|other| other.region == candidate.region);
+        let distance = neighbours.map(|other| other.round_trip).min();
+        let lot = xxh3_64_with_seed(&candidate.node.0.to_be_bytes(), link);
+        (candidate.is_in_third_region, distance, lot)
+    });
+    ranked
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_third_region_relays_only_between_two_others_and_only_if_data_may_cross_it() {
+        for (regions, may_cross, expected) in [
+            (["eu", "eu", "eu"], false, [true, true, false]),
+            (["eu", "eu", "us"], false, [true, true, false]),
+            (["eu", "us", "us"], false, [true, true, false]),
+            (["eu", "ap", "us"], true, [true, false, false]),
+            (["eu", "ap", "us"], false, [false; 3]),
+            (["eu", "us", "eu"], true, [false; 3]),
+        ] {
+            let settings = [Detours::Any, Detours::SameRegions, Detours::Off];
+            let permitted = settings.map(|setting| permits(setting, regions, || may_cross));
+            assert_eq!(permitted, expected, "{regions:?}");
+        }
+    }
+
+    #[test]
+    fn the_regions_of_the_ends_come_first_and_links_spread_within_a_region() {
+        let nodes = [(1, "sa", 90), (2, "ap", 50), (3, "ap", 51), (4, "us", 80), (5, "eu", 1)];
+        let candidates = nodes.map(|(node, region, ms)| Candidate {
+            node: NodeId(node),
+            region: region.into(),
+            is_in_third_region: node <= 3,
+            round_trip: Duration::from_millis(ms),
+        });
+        let order = |own, peer| -> Vec<u32> {
+            ranked(&candidates, NodeId(own), NodeId(peer))
+                .iter()
+                .map(|relay| relay.node.0)
+                .collect()
+        };
+        assert!((7..30).all(|peer| order(6, peer) == order(peer, 6)));
+        let orders: BTreeSet<_> = (7..30).map(|peer| order(6, peer)).collect();
+        assert_eq!(orders, BTreeSet::from([vec![5, 4, 2, 3, 1], vec![5, 4, 3, 2, 1]]));
+    }
+}

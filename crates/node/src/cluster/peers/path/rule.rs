@@ -1,0 +1,300 @@
+//! Decides whether the connections to one peer are direct or pass through a relay. It does no I/O.
+//!
+//! ```text
+//!            no reply, a failed attempt,            only the tunnel
+//!            or a failed padded probe               answers
+//!   direct ──────────────────────────────▶ search ─────────────────▶ tunnel
+//!     ▲  ▲────── a direct reply, or no relay ─┘                         │
+//!     └───────── the tunnel fails, or the probes pass for long enough ──┘
+//! ```
+//!
+//! After each input, the driver runs the search and the probes that the rule wants, and stops all others.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use latitude_types::NodeId;
+use tokio::time::Instant;
+
+/// A working path delivers a reply in each ping interval, whatever its length. This is two intervals.
+pub(super) const QUIET_AFTER: Duration = Duration::from_millis(500);
+/// A longer gap between two ticks was a pause of this process.
+const TICK_GAP_MAX: Duration = Duration::from_millis(400);
+/// The first and the longest pause between two searches.
+const SEARCH_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
+/// The first and the longest time for which probes must pass before a return.
+const RETURN_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// A fault this soon after a return doubles that time.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+
+/// The reason why a broken link has no detour.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum NoDetour {
+    /// The first search has not ended.
+    Searching,
+    /// This node runs with `--detours off`.
+    Off,
+    /// No third node reaches both ends.
+    NoRelay,
+    /// The setting, the regions or the placement exclude the nodes that do.
+    Forbidden,
+    /// A possible relay runs an earlier release.
+    Unsupported,
+    /// A possible relay has no room for more tunnels.
+    Full,
+}
+
+/// The observations of the current path.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence {
+    /// Requests do not count, because they hide a firewall.
+    pub(super) last_reply: Option<Instant>,
+    /// A direct connection attempt has failed since then.
+    pub(super) is_disconnected: bool,
+    /// The path is silent after this time without a reply.
+    pub(super) silence_limit: Duration,
+    /// The relay in use is no longer permitted, or needs a detour itself.
+    pub(super) is_relay_excluded: bool,
+    /// The relay in use is silent, or suspects the peer.
+    pub(super) is_relay_cut_off: bool,
+}
+
+/// A race between tunnels and the direct path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Search {
+    pub(super) began: Instant,
+    /// Small packets may pass, so only a padded reply counts.
+    pub(super) is_padded: bool,
+    /// The fault is new, and its detection has already taken the silence limit.
+    pub(super) is_urgent: bool,
+}
+
+/// The reason for the end of a detour.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Return {
+    Healed,
+    TunnelFailed,
+    RelayExcluded,
+}
+
+/// The state of the padded probes on the direct path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Probes {
+    Idle,
+    /// A lane failed at this time. A later reply proves only that small packets pass on an open connection.
+    DueAfter(Instant),
+    Pending,
+    Failing,
+    PassingSince(Instant),
+}
+
+/// The searches during one fault.
+#[derive(Default, Debug)]
+struct Searches {
+    running: Option<Search>,
+    /// The end of the last one, and the pause after it.
+    ended: Option<(Instant, Duration)>,
+    /// The possible relays at the last tick without a search.
+    relays: Vec<NodeId>,
+}
+
+/// The path to one peer.
+#[derive(Debug)]
+pub(super) struct Rule {
+    relay: Option<NodeId>,
+    /// The start of the current path.
+    since: Instant,
+    /// The direct path only replaces a lost tunnel, so it counts as silent until its first reply.
+    is_fallback: bool,
+    last_tick: Instant,
+    awake_since: Instant,
+    probes: Probes,
+    searches: Searches,
+    no_detour: Option<NoDetour>,
+    return_after: Duration,
+    /// The end of the last detour, and whether the probes passed then.
+    last_return: Option<(Instant, bool)>,
+}
+
+impl Rule {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            relay: None,
+            since: now,
+            is_fallback: false,
+            last_tick: now,
+            awake_since: now,
+            probes: Probes::Idle,
+            searches: Searches::default(),
+            no_detour: None,
+            return_after: RETURN_AFTER.0,
+            last_return: None,
+        }
+    }
+
+    pub(super) fn relay(&self) -> Option<NodeId> {
+        self.relay
+    }
+
+    pub(super) fn search(&self) -> Option<Search> {
+        self.searches.running
+    }
+
+    pub(super) fn wants_probes(&self) -> bool {
+        !matches!(self.probes, Probes::Idle | Probes::DueAfter(_))
+    }
+
+    pub(super) fn do_probes_fail(&self) -> bool {
+        self.probes == Probes::Failing
+    }
+
+    /// Set while the direct path is in use although it is broken.
+    pub(super) fn no_detour(&self) -> Option<NoDetour> {
+        self.no_detour
+    }
+
+    /// Judges the path, at least once in each ping interval. It calls `relays` only for a broken direct path.
+    pub(super) fn tick(
+        &mut self,
+        now: Instant,
+        evidence: &Evidence,
+        relays: impl FnOnce() -> Result<Vec<NodeId>, NoDetour>,
+    ) -> Option<Return> {
+        if now - std::mem::replace(&mut self.last_tick, now) > TICK_GAP_MAX {
+            self.awake_since = now;
+        }
+        let ended = self.relay.and_then(|_| self.judge_tunnel(now, evidence));
+        if let Some(cause) = ended {
+            self.leave_tunnel(now, cause);
+        }
+        if self.relay.is_none() {
+            self.judge_direct(now, evidence, relays);
+        }
+        debug_assert!(self.relay.is_none() || self.wants_probes() && self.search().is_none());
+        ended
+    }
+
+    fn judge_tunnel(&mut self, now: Instant, evidence: &Evidence) -> Option<Return> {
+        if evidence.is_relay_excluded {
+            return Some(Return::RelayExcluded);
+        }
+        let reply = evidence.last_reply.filter(|reply| *reply > self.since);
+        let silence = now - reply.unwrap_or(self.since).max(self.awake_since);
+        if reply.is_some() {
+            self.searches = Searches::default();
+        }
+        // A failover may need this path. So a second sign of a fault, or a working direct path, shortens the wait.
+        let limit = match (reply, self.probes) {
+            _ if evidence.is_relay_cut_off => QUIET_AFTER,
+            // The lanes are connecting, and report their own timeout.
+            (None, _) => Duration::MAX,
+            (Some(_), Probes::PassingSince(_)) => QUIET_AFTER,
+            (Some(_), _) => evidence.silence_limit,
+        };
+        (silence > limit).then_some(Return::TunnelFailed)
+    }
+
+    fn judge_direct(
+        &mut self,
+        now: Instant,
+        evidence: &Evidence,
+        relays: impl FnOnce() -> Result<Vec<NodeId>, NoDetour>,
+    ) {
+        let has_replied_after = |time| evidence.last_reply > Some(time);
+        if matches!(self.probes, Probes::DueAfter(failed) if has_replied_after(failed)) {
+            self.probes = Probes::Pending;
+        }
+        self.is_fallback &= !has_replied_after(self.since);
+        let silence = now - evidence.last_reply.unwrap_or(self.since).max(self.since);
+        let is_silent = self.is_fallback || silence > evidence.silence_limit;
+        let is_padded = self.do_probes_fail();
+        if !(is_silent || evidence.is_disconnected || is_padded) {
+            (self.searches, self.no_detour) = (Searches::default(), None);
+            return;
+        }
+        if let Some(search) = self.search() {
+            if !is_padded && has_replied_after(search.began) {
+                self.on_search_failed(now, None);
+            }
+            return;
+        }
+        let relays = relays().inspect_err(|why| self.no_detour = Some(*why)).unwrap_or_default();
+        if relays.iter().any(|relay| !self.searches.relays.contains(relay)) {
+            (self.searches.ended, self.no_detour) = (None, Some(NoDetour::Searching));
+        }
+        let ended = self.searches.ended;
+        if !relays.is_empty() && ended.is_none_or(|(ended, pause)| now >= ended + pause) {
+            let is_urgent = is_silent && ended.is_none();
+            self.searches.running = Some(Search { began: now, is_padded, is_urgent });
+        }
+        self.searches.relays = relays;
+    }
+
+    /// Records a search without a switch. `None`: the direct path answered.
+    pub(super) fn on_search_failed(&mut self, now: Instant, why: Option<NoDetour>) {
+        self.end_search(now);
+        self.no_detour = why;
+    }
+
+    /// Starts a detour, because only the tunnel through `relay` has answered.
+    pub(super) fn on_tunnel_found(&mut self, now: Instant, relay: NodeId) {
+        debug_assert!(self.search().is_some(), "a cancelled search switches nothing");
+        // The pause holds until the first reply, or a tunnel that carries only probes would be reopened in a loop.
+        self.end_search(now);
+        self.return_after = match self.last_return.filter(|(at, _)| now - *at <= RELAPSE_WITHIN) {
+            Some((_, true)) => (2 * self.return_after).min(RETURN_AFTER.1),
+            Some((_, false)) => self.return_after,
+            None => RETURN_AFTER.0,
+        };
+        (self.relay, self.since) = (Some(relay), now);
+        (self.probes, self.no_detour) = (Probes::Failing, None);
+    }
+
+    fn end_search(&mut self, now: Instant) {
+        let doubled = self.searches.ended.map(|(_, pause)| (2 * pause).min(SEARCH_PAUSE.1));
+        self.searches.ended = Some((now, doubled.unwrap_or(SEARCH_PAUSE.0)));
+        self.searches.running = None;
+    }
+
+    /// Records the result of a padded probe on the direct path.
+    pub(super) fn on_probe(&mut self, now: Instant, has_passed: bool) -> Option<Return> {
+        match self.probes {
+            Probes::Idle | Probes::DueAfter(_) => {}
+            _ if !has_passed => self.probes = Probes::Failing,
+            _ if self.relay.is_none() => self.probes = Probes::Idle,
+            Probes::PassingSince(since) if now - since >= self.return_after => {
+                self.leave_tunnel(now, Return::Healed);
+                return Some(Return::Healed);
+            }
+            Probes::PassingSince(_) => {}
+            Probes::Pending | Probes::Failing => self.probes = Probes::PassingSince(now),
+        }
+        None
+    }
+
+    /// Records that a lane of the current path has failed. If it has stalled, the path may drop large packets.
+    pub(super) fn on_lane_failed(&mut self, now: Instant, has_stalled: bool) -> Option<Return> {
+        if self.relay.is_none() {
+            if self.probes == Probes::Idle {
+                self.probes = Probes::DueAfter(now);
+            }
+            return None;
+        }
+        let needs_padding = has_stalled && self.do_probes_fail();
+        self.leave_tunnel(now, Return::TunnelFailed);
+        if needs_padding {
+            self.probes = Probes::Failing;
+        }
+        Some(Return::TunnelFailed)
+    }
+
+    fn leave_tunnel(&mut self, now: Instant, cause: Return) {
+        let is_healed = !self.do_probes_fail();
+        (self.relay, self.since, self.last_return) = (None, now, Some((now, is_healed)));
+        self.is_fallback = cause != Return::Healed;
+        self.probes = if is_healed { Probes::Idle } else { Probes::DueAfter(now) };
+        self.no_detour = (!is_healed).then_some(NoDetour::Searching);
+    }
+}

@@ -1,0 +1,182 @@
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+const TICK: Duration = Duration::from_millis(250);
+const RELAY: NodeId = NodeId(3);
+
+/// A rule with its inputs.
+struct Link {
+    rule: Rule,
+    now: Instant,
+    evidence: Evidence,
+    relays: Result<Vec<NodeId>, NoDetour>,
+}
+
+impl Link {
+    fn new() -> Self {
+        let evidence = Evidence {
+            last_reply: None,
+            is_disconnected: false,
+            silence_limit: 4 * TICK,
+            is_relay_excluded: false,
+            is_relay_cut_off: false,
+        };
+        let now = Instant::now();
+        Self { rule: Rule::new(now), now, evidence, relays: Ok(vec![RELAY]) }
+    }
+
+    fn detoured() -> Self {
+        let mut link = Self::new();
+        link.detour();
+        link
+    }
+
+    fn tick(&mut self) -> Option<Return> {
+        self.now += TICK;
+        self.rule.tick(self.now, &self.evidence, || self.relays.clone())
+    }
+
+    fn reply(&mut self) {
+        self.evidence.last_reply = Some(self.now + TICK);
+        assert_eq!(self.tick(), None);
+    }
+
+    fn ticks_until_search(&mut self) -> u32 {
+        (1..100).find(|_| self.tick().is_none() && self.rule.search().is_some()).unwrap()
+    }
+
+    fn detour(&mut self) {
+        self.ticks_until_search();
+        self.rule.on_tunnel_found(self.now, RELAY);
+        self.reply();
+    }
+
+    /// Lets a second pass in which the current path works.
+    fn probe(&mut self, has_passed: bool) -> Option<Return> {
+        (0..4).for_each(|_| self.reply());
+        self.rule.on_probe(self.now, has_passed)
+    }
+
+    fn seconds_until_return(&mut self) -> u32 {
+        (0..1_000).find(|_| self.probe(true) == Some(Return::Healed)).unwrap()
+    }
+}
+
+#[test]
+fn silence_or_a_failed_attempt_starts_a_search_and_any_reply_cancels_it() {
+    let mut link = Link::new();
+    for (is_disconnected, ticks) in [(false, 5), (false, 5), (true, 1)] {
+        link.evidence.is_disconnected = is_disconnected;
+        assert_eq!(link.ticks_until_search(), ticks);
+        assert_eq!(link.rule.search().unwrap().is_urgent, !is_disconnected);
+        link.reply();
+        assert_eq!((link.rule.search(), link.rule.no_detour()), (None, None));
+        assert!(!link.rule.wants_probes());
+    }
+}
+
+#[test]
+fn failed_searches_slow_down_until_a_new_relay_appears() {
+    let mut link = Link::new();
+    for ticks in [5, 4, 8, 16, 32, 32] {
+        assert_eq!(link.ticks_until_search(), ticks);
+        link.rule.on_search_failed(link.now, Some(NoDetour::Full));
+    }
+    link.relays = Err(NoDetour::NoRelay);
+    link.tick();
+    assert_eq!(link.rule.no_detour(), Some(NoDetour::NoRelay));
+    link.relays = Ok(vec![RELAY]);
+    assert_eq!(link.ticks_until_search(), 1);
+}
+
+#[test]
+fn each_relapse_doubles_the_time_before_the_return() {
+    let mut link = Link::new();
+    for (healthy, wait) in
+        [(0, 10), (590, 20), (0, 40), (0, 80), (0, 160), (0, 300), (0, 300), (600, 10)]
+    {
+        (0..4 * healthy).for_each(|_| link.reply());
+        link.detour();
+        for second in 0..=wait {
+            assert_eq!(link.probe(second < wait), None);
+        }
+        assert_eq!(link.seconds_until_return(), wait);
+    }
+}
+
+#[test]
+fn a_lost_tunnel_starts_a_search_at_once_and_is_no_relapse() {
+    let mut link = Link::detoured();
+    for has_stalled in [false, true] {
+        assert_eq!(link.rule.on_lane_failed(link.now, has_stalled), Some(Return::TunnelFailed));
+        assert_eq!(link.ticks_until_search(), 1);
+        assert_eq!(link.rule.search().unwrap().is_padded, has_stalled);
+        link.detour();
+    }
+    assert_eq!(link.seconds_until_return(), 10);
+}
+
+#[test]
+fn a_tunnel_that_never_delivers_a_reply_counts_as_a_failed_search() {
+    let mut link = Link::new();
+    for ticks in [5, 4, 8] {
+        assert_eq!(link.ticks_until_search(), ticks);
+        link.rule.on_tunnel_found(link.now, RELAY);
+        link.rule.on_lane_failed(link.now, false);
+    }
+}
+
+#[test]
+fn a_silent_tunnel_ends_sooner_with_further_evidence_and_later_after_a_pause() {
+    let ticks_after = |change: fn(&mut Link)| {
+        let mut link = Link::detoured();
+        change(&mut link);
+        (1..100).find(|_| link.tick().is_some()).unwrap()
+    };
+    assert_eq!(ticks_after(|_| {}), 5);
+    assert_eq!(ticks_after(|link| assert_eq!(link.probe(true), None)), 3);
+    assert_eq!(ticks_after(|link| link.evidence.is_relay_cut_off = true), 3);
+    assert_eq!(ticks_after(|link| link.evidence.is_relay_excluded = true), 1);
+    assert_eq!(ticks_after(|link| link.now += TICK_GAP_MAX), 6);
+}
+
+#[test]
+fn only_a_padded_reply_clears_a_path_on_which_a_lane_has_stalled() {
+    let mut link = Link::new();
+    link.rule.on_lane_failed(link.now, true);
+    link.tick();
+    assert!(!link.rule.wants_probes(), "the peer may be dead");
+    for has_passed in [false, false, true] {
+        link.probe(has_passed);
+        link.reply();
+        assert_eq!(link.rule.search().is_some_and(|search| search.is_padded), !has_passed);
+        assert_eq!(link.rule.wants_probes(), !has_passed);
+    }
+}
+
+#[test]
+fn after_any_history_a_cut_gets_a_detour_and_a_healthy_link_comes_to_rest() {
+    for seed in 0..200 {
+        let (mut link, mut random) = (Link::new(), SmallRng::seed_from_u64(seed));
+        for _ in 0..300 {
+            let (coin, is_searching) = (random.next_u32() & 1 == 0, link.rule.search().is_some());
+            match random.next_u32() % 12 {
+                0 => link.reply(),
+                1 => _ = link.rule.on_probe(link.now, coin),
+                2 => _ = link.rule.on_lane_failed(link.now, coin),
+                3 if is_searching => link.rule.on_tunnel_found(link.now, RELAY),
+                4 if is_searching => link.rule.on_search_failed(link.now, None),
+                _ => _ = link.tick(),
+            }
+        }
+        if seed & 1 == 0 && link.rule.relay().is_none() {
+            link.detour();
+        }
+        (0..=RETURN_AFTER.1.as_secs() + 1).for_each(|_| _ = link.probe(true));
+        let rule = &link.rule;
+        assert_eq!((rule.relay(), rule.search(), rule.no_detour()), (None, None, None));
+        assert!(!rule.wants_probes(), "{rule:?}");
+    }
+}
