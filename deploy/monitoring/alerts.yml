@@ -30,6 +30,21 @@ groups:
         annotations:
           summary: "{{ $value }} ranges lack replicas"
           description: "Do not stop another node. `latitude admin status` gives the cause."
+      - alert: LatitudeLinkWithoutDetour
+        expr: max by (job) (latitude_links_without_detour) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} broken links have no detour"
+          description: "Their ends may serve no strict requests. `latitude admin status` names the links and the reason."
+      - alert: LatitudeLinkDetoured
+        # A flapping link keeps its detour, although some scrapes find it working.
+        expr: max by (job) (latitude_detours) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A link is broken or unstable, and a third node carries its traffic"
+          description: "Repair the network, and keep the relay running. `latitude admin status` names the link and the relay."
       - alert: LatitudeNotHealthy
         expr: min by (job) (latitude_healthy) == 0
         for: 30m

@@ -564,7 +564,7 @@ func (x SetUserRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetUserRequest_Change.Descriptor instead.
 func (SetUserRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84, 0}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85, 0}
 }
 
 type InitRequest struct {
@@ -993,7 +993,9 @@ type ClusterHealth struct {
 	// The nodes that shed load, with an entry for each cause. Shedding alone does not make the cluster unhealthy.
 	Shedding []*Shedding `protobuf:"bytes,12,rep,name=shedding,proto3" json:"shedding,omitempty"`
 	// The snapshots that nodes are sending or trying to send.
-	Snapshots     []*SnapshotStatus `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Snapshots []*SnapshotStatus `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// The links that are broken or still use a detour, the worst first. Empty if the serving node runs 0.4.0 or older.
+	Links         []*LinkStatus `protobuf:"bytes,14,rep,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1119,6 +1121,113 @@ func (x *ClusterHealth) GetSnapshots() []*SnapshotStatus {
 	return nil
 }
 
+func (x *ClusterHealth) GetLinks() []*LinkStatus {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// A link between two running nodes that does not carry all their traffic directly.
+type LinkStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ends of the link, by the order of their ids.
+	LowNode  uint32 `protobuf:"varint,1,opt,name=low_node,json=lowNode,proto3" json:"low_node,omitempty"`
+	HighNode uint32 `protobuf:"varint,2,opt,name=high_node,json=highNode,proto3" json:"high_node,omitempty"`
+	// False if the link works again, and the detour stays only until the link is stable. That is not a problem.
+	Broken bool `protobuf:"varint,3,opt,name=broken,proto3" json:"broken,omitempty"`
+	// The nodes that carry its traffic. Each end chooses the relay for its own connections.
+	Relays []uint32 `protobuf:"varint,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`
+	// Set if an end does not reach the other at all: `searching`, `off`, `no_relay`, `forbidden`, `full`, `old_relay`
+	// or `old_end`.
+	NoDetour *string `protobuf:"bytes,5,opt,name=no_detour,json=noDetour,proto3,oneof" json:"no_detour,omitempty"`
+	// The round-trip time on the detour, in microseconds. 0: not measured.
+	RoundTripUs uint64 `protobuf:"varint,6,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	// A human-readable phrase for the state of the link.
+	Description   string `protobuf:"bytes,7,opt,name=description,proto3" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkStatus) Reset() {
+	*x = LinkStatus{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkStatus) ProtoMessage() {}
+
+func (x *LinkStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkStatus.ProtoReflect.Descriptor instead.
+func (*LinkStatus) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *LinkStatus) GetLowNode() uint32 {
+	if x != nil {
+		return x.LowNode
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetHighNode() uint32 {
+	if x != nil {
+		return x.HighNode
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetBroken() bool {
+	if x != nil {
+		return x.Broken
+	}
+	return false
+}
+
+func (x *LinkStatus) GetRelays() []uint32 {
+	if x != nil {
+		return x.Relays
+	}
+	return nil
+}
+
+func (x *LinkStatus) GetNoDetour() string {
+	if x != nil && x.NoDetour != nil {
+		return *x.NoDetour
+	}
+	return ""
+}
+
+func (x *LinkStatus) GetRoundTripUs() uint64 {
+	if x != nil {
+		return x.RoundTripUs
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
 // The progress of a snapshot, as its sender reports it.
 type SnapshotStatus struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1143,7 +1252,7 @@ type SnapshotStatus struct {
 
 func (x *SnapshotStatus) Reset() {
 	*x = SnapshotStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[5]
+	mi := &file_latitude_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1264,7 @@ func (x *SnapshotStatus) String() string {
 func (*SnapshotStatus) ProtoMessage() {}
 
 func (x *SnapshotStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[5]
+	mi := &file_latitude_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1277,7 @@ func (x *SnapshotStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotStatus.ProtoReflect.Descriptor instead.
 func (*SnapshotStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SnapshotStatus) GetRangeId() uint64 {
@@ -1252,7 +1361,7 @@ type Shedding struct {
 
 func (x *Shedding) Reset() {
 	*x = Shedding{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[6]
+	mi := &file_latitude_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1373,7 @@ func (x *Shedding) String() string {
 func (*Shedding) ProtoMessage() {}
 
 func (x *Shedding) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[6]
+	mi := &file_latitude_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1386,7 @@ func (x *Shedding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shedding.ProtoReflect.Descriptor instead.
 func (*Shedding) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Shedding) GetNode() uint32 {
@@ -1318,7 +1427,8 @@ func (x *Shedding) GetDelayed() uint64 {
 type NeededNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The ranges that are not known to keep a majority of caught-up voters without the node.
+	// The ranges that are not known to keep a majority of caught-up voters without the node. Empty if the node is
+	// needed only as the relay of a broken link.
 	Ranges        []uint64 `protobuf:"varint,2,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1326,7 +1436,7 @@ type NeededNode struct {
 
 func (x *NeededNode) Reset() {
 	*x = NeededNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[7]
+	mi := &file_latitude_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1448,7 @@ func (x *NeededNode) String() string {
 func (*NeededNode) ProtoMessage() {}
 
 func (x *NeededNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[7]
+	mi := &file_latitude_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1461,7 @@ func (x *NeededNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NeededNode.ProtoReflect.Descriptor instead.
 func (*NeededNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NeededNode) GetNode() uint32 {
@@ -1376,7 +1486,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[8]
+	mi := &file_latitude_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1498,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[8]
+	mi := &file_latitude_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1511,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 type ListNodesReply struct {
@@ -1413,7 +1523,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[9]
+	mi := &file_latitude_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +1535,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[9]
+	mi := &file_latitude_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +1548,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListNodesReply) GetNodes() []*NodeStatus {
@@ -1476,7 +1586,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[10]
+	mi := &file_latitude_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1598,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[10]
+	mi := &file_latitude_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1611,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NodeStatus) GetNode() uint32 {
@@ -1598,7 +1708,7 @@ type ListRangesRequest struct {
 
 func (x *ListRangesRequest) Reset() {
 	*x = ListRangesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[11]
+	mi := &file_latitude_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1720,7 @@ func (x *ListRangesRequest) String() string {
 func (*ListRangesRequest) ProtoMessage() {}
 
 func (x *ListRangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[11]
+	mi := &file_latitude_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1733,7 @@ func (x *ListRangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRangesRequest.ProtoReflect.Descriptor instead.
 func (*ListRangesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListRangesRequest) GetKeyspace() string {
@@ -1642,7 +1752,7 @@ type ListRangesReply struct {
 
 func (x *ListRangesReply) Reset() {
 	*x = ListRangesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[12]
+	mi := &file_latitude_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1764,7 @@ func (x *ListRangesReply) String() string {
 func (*ListRangesReply) ProtoMessage() {}
 
 func (x *ListRangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[12]
+	mi := &file_latitude_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1777,7 @@ func (x *ListRangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRangesReply.ProtoReflect.Descriptor instead.
 func (*ListRangesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListRangesReply) GetRanges() []*RangeStatus {
@@ -1689,7 +1799,7 @@ type ListDeltasRequest struct {
 
 func (x *ListDeltasRequest) Reset() {
 	*x = ListDeltasRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[13]
+	mi := &file_latitude_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1811,7 @@ func (x *ListDeltasRequest) String() string {
 func (*ListDeltasRequest) ProtoMessage() {}
 
 func (x *ListDeltasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[13]
+	mi := &file_latitude_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1824,7 @@ func (x *ListDeltasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeltasRequest.ProtoReflect.Descriptor instead.
 func (*ListDeltasRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListDeltasRequest) GetKeyspace() string {
@@ -1746,7 +1856,7 @@ type ListDeltasReply struct {
 
 func (x *ListDeltasReply) Reset() {
 	*x = ListDeltasReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[14]
+	mi := &file_latitude_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1868,7 @@ func (x *ListDeltasReply) String() string {
 func (*ListDeltasReply) ProtoMessage() {}
 
 func (x *ListDeltasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[14]
+	mi := &file_latitude_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1881,7 @@ func (x *ListDeltasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeltasReply.ProtoReflect.Descriptor instead.
 func (*ListDeltasReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListDeltasReply) GetNode() uint32 {
@@ -1827,7 +1937,7 @@ type UnfoldedDeltas struct {
 
 func (x *UnfoldedDeltas) Reset() {
 	*x = UnfoldedDeltas{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[15]
+	mi := &file_latitude_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1949,7 @@ func (x *UnfoldedDeltas) String() string {
 func (*UnfoldedDeltas) ProtoMessage() {}
 
 func (x *UnfoldedDeltas) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[15]
+	mi := &file_latitude_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1962,7 @@ func (x *UnfoldedDeltas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfoldedDeltas.ProtoReflect.Descriptor instead.
 func (*UnfoldedDeltas) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UnfoldedDeltas) GetRangeId() uint64 {
@@ -1935,7 +2045,7 @@ type ListOriginsRequest struct {
 
 func (x *ListOriginsRequest) Reset() {
 	*x = ListOriginsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[16]
+	mi := &file_latitude_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2057,7 @@ func (x *ListOriginsRequest) String() string {
 func (*ListOriginsRequest) ProtoMessage() {}
 
 func (x *ListOriginsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[16]
+	mi := &file_latitude_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2070,7 @@ func (x *ListOriginsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOriginsRequest.ProtoReflect.Descriptor instead.
 func (*ListOriginsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListOriginsRequest) GetKeyspace() string {
@@ -1981,7 +2091,7 @@ type ListOriginsReply struct {
 
 func (x *ListOriginsReply) Reset() {
 	*x = ListOriginsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[17]
+	mi := &file_latitude_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1993,7 +2103,7 @@ func (x *ListOriginsReply) String() string {
 func (*ListOriginsReply) ProtoMessage() {}
 
 func (x *ListOriginsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[17]
+	mi := &file_latitude_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2006,7 +2116,7 @@ func (x *ListOriginsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOriginsReply.ProtoReflect.Descriptor instead.
 func (*ListOriginsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListOriginsReply) GetNode() uint32 {
@@ -2046,7 +2156,7 @@ type OriginStatus struct {
 
 func (x *OriginStatus) Reset() {
 	*x = OriginStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[18]
+	mi := &file_latitude_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2168,7 @@ func (x *OriginStatus) String() string {
 func (*OriginStatus) ProtoMessage() {}
 
 func (x *OriginStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[18]
+	mi := &file_latitude_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2181,7 @@ func (x *OriginStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginStatus.ProtoReflect.Descriptor instead.
 func (*OriginStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *OriginStatus) GetRangeId() uint64 {
@@ -2151,7 +2261,7 @@ type SetOriginRequest struct {
 
 func (x *SetOriginRequest) Reset() {
 	*x = SetOriginRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[19]
+	mi := &file_latitude_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2273,7 @@ func (x *SetOriginRequest) String() string {
 func (*SetOriginRequest) ProtoMessage() {}
 
 func (x *SetOriginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[19]
+	mi := &file_latitude_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2286,7 @@ func (x *SetOriginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOriginRequest.ProtoReflect.Descriptor instead.
 func (*SetOriginRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetOriginRequest) GetRangeId() uint64 {
@@ -2216,7 +2326,7 @@ type SetOriginReply struct {
 
 func (x *SetOriginReply) Reset() {
 	*x = SetOriginReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[20]
+	mi := &file_latitude_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2338,7 @@ func (x *SetOriginReply) String() string {
 func (*SetOriginReply) ProtoMessage() {}
 
 func (x *SetOriginReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[20]
+	mi := &file_latitude_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2351,7 @@ func (x *SetOriginReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOriginReply.ProtoReflect.Descriptor instead.
 func (*SetOriginReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetOriginReply) GetOrigin() *OriginStatus {
@@ -2272,7 +2382,7 @@ type RangeStatus struct {
 
 func (x *RangeStatus) Reset() {
 	*x = RangeStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[21]
+	mi := &file_latitude_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2394,7 @@ func (x *RangeStatus) String() string {
 func (*RangeStatus) ProtoMessage() {}
 
 func (x *RangeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[21]
+	mi := &file_latitude_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2407,7 @@ func (x *RangeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeStatus.ProtoReflect.Descriptor instead.
 func (*RangeStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RangeStatus) GetRangeId() uint64 {
@@ -2375,7 +2485,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[22]
+	mi := &file_latitude_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2497,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[22]
+	mi := &file_latitude_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2510,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReplicaStatus) GetNode() uint32 {
@@ -2435,7 +2545,7 @@ type RegionReplicas struct {
 
 func (x *RegionReplicas) Reset() {
 	*x = RegionReplicas{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[23]
+	mi := &file_latitude_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2447,7 +2557,7 @@ func (x *RegionReplicas) String() string {
 func (*RegionReplicas) ProtoMessage() {}
 
 func (x *RegionReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[23]
+	mi := &file_latitude_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2460,7 +2570,7 @@ func (x *RegionReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionReplicas.ProtoReflect.Descriptor instead.
 func (*RegionReplicas) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RegionReplicas) GetRegion() string {
@@ -2521,7 +2631,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[24]
+	mi := &file_latitude_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2643,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[24]
+	mi := &file_latitude_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2656,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -2670,7 +2780,7 @@ type CreateKeyspaceReply struct {
 
 func (x *CreateKeyspaceReply) Reset() {
 	*x = CreateKeyspaceReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[25]
+	mi := &file_latitude_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2682,7 +2792,7 @@ func (x *CreateKeyspaceReply) String() string {
 func (*CreateKeyspaceReply) ProtoMessage() {}
 
 func (x *CreateKeyspaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[25]
+	mi := &file_latitude_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2695,7 +2805,7 @@ func (x *CreateKeyspaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceReply.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateKeyspaceReply) GetKeyspace() *KeyspaceStatus {
@@ -2713,7 +2823,7 @@ type ListKeyspacesRequest struct {
 
 func (x *ListKeyspacesRequest) Reset() {
 	*x = ListKeyspacesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[26]
+	mi := &file_latitude_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +2835,7 @@ func (x *ListKeyspacesRequest) String() string {
 func (*ListKeyspacesRequest) ProtoMessage() {}
 
 func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[26]
+	mi := &file_latitude_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +2848,7 @@ func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 type ListKeyspacesReply struct {
@@ -2750,7 +2860,7 @@ type ListKeyspacesReply struct {
 
 func (x *ListKeyspacesReply) Reset() {
 	*x = ListKeyspacesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[27]
+	mi := &file_latitude_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2872,7 @@ func (x *ListKeyspacesReply) String() string {
 func (*ListKeyspacesReply) ProtoMessage() {}
 
 func (x *ListKeyspacesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[27]
+	mi := &file_latitude_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2885,7 @@ func (x *ListKeyspacesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesReply.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListKeyspacesReply) GetKeyspaces() []*KeyspaceStatus {
@@ -2811,7 +2921,7 @@ type KeyspaceStatus struct {
 
 func (x *KeyspaceStatus) Reset() {
 	*x = KeyspaceStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[28]
+	mi := &file_latitude_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +2933,7 @@ func (x *KeyspaceStatus) String() string {
 func (*KeyspaceStatus) ProtoMessage() {}
 
 func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[28]
+	mi := &file_latitude_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +2946,7 @@ func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceStatus.ProtoReflect.Descriptor instead.
 func (*KeyspaceStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KeyspaceStatus) GetKeyspaceId() uint32 {
@@ -2953,7 +3063,7 @@ type DropKeyspaceRequest struct {
 
 func (x *DropKeyspaceRequest) Reset() {
 	*x = DropKeyspaceRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[29]
+	mi := &file_latitude_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3075,7 @@ func (x *DropKeyspaceRequest) String() string {
 func (*DropKeyspaceRequest) ProtoMessage() {}
 
 func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[29]
+	mi := &file_latitude_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3088,7 @@ func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DropKeyspaceRequest) GetName() string {
@@ -2997,7 +3107,7 @@ type DropKeyspaceReply struct {
 
 func (x *DropKeyspaceReply) Reset() {
 	*x = DropKeyspaceReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[30]
+	mi := &file_latitude_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3119,7 @@ func (x *DropKeyspaceReply) String() string {
 func (*DropKeyspaceReply) ProtoMessage() {}
 
 func (x *DropKeyspaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[30]
+	mi := &file_latitude_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3132,7 @@ func (x *DropKeyspaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceReply.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DropKeyspaceReply) GetKeyspaceId() uint32 {
@@ -3043,7 +3153,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[31]
+	mi := &file_latitude_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3055,7 +3165,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[31]
+	mi := &file_latitude_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3068,7 +3178,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TransferLeaderRequest) GetRangeId() uint64 {
@@ -3093,7 +3203,7 @@ type TransferLeaderReply struct {
 
 func (x *TransferLeaderReply) Reset() {
 	*x = TransferLeaderReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[32]
+	mi := &file_latitude_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3215,7 @@ func (x *TransferLeaderReply) String() string {
 func (*TransferLeaderReply) ProtoMessage() {}
 
 func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[32]
+	mi := &file_latitude_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3228,7 @@ func (x *TransferLeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderReply.ProtoReflect.Descriptor instead.
 func (*TransferLeaderReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 type MoveReplicaRequest struct {
@@ -3136,7 +3246,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[33]
+	mi := &file_latitude_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3258,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[33]
+	mi := &file_latitude_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3271,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MoveReplicaRequest) GetRangeId() uint64 {
@@ -3204,7 +3314,7 @@ type MoveReplicaReply struct {
 
 func (x *MoveReplicaReply) Reset() {
 	*x = MoveReplicaReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[34]
+	mi := &file_latitude_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3216,7 +3326,7 @@ func (x *MoveReplicaReply) String() string {
 func (*MoveReplicaReply) ProtoMessage() {}
 
 func (x *MoveReplicaReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[34]
+	mi := &file_latitude_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3229,7 +3339,7 @@ func (x *MoveReplicaReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaReply.ProtoReflect.Descriptor instead.
 func (*MoveReplicaReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MoveReplicaReply) GetDone() bool {
@@ -3254,7 +3364,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[35]
+	mi := &file_latitude_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3376,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[35]
+	mi := &file_latitude_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3389,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 type ListMovesReply struct {
@@ -3296,7 +3406,7 @@ type ListMovesReply struct {
 
 func (x *ListMovesReply) Reset() {
 	*x = ListMovesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[36]
+	mi := &file_latitude_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3418,7 @@ func (x *ListMovesReply) String() string {
 func (*ListMovesReply) ProtoMessage() {}
 
 func (x *ListMovesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[36]
+	mi := &file_latitude_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3431,7 @@ func (x *ListMovesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesReply.ProtoReflect.Descriptor instead.
 func (*ListMovesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListMovesReply) GetMoves() []*MoveStatus {
@@ -3370,7 +3480,7 @@ type MoveStatus struct {
 
 func (x *MoveStatus) Reset() {
 	*x = MoveStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[37]
+	mi := &file_latitude_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3492,7 @@ func (x *MoveStatus) String() string {
 func (*MoveStatus) ProtoMessage() {}
 
 func (x *MoveStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[37]
+	mi := &file_latitude_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3505,7 @@ func (x *MoveStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveStatus.ProtoReflect.Descriptor instead.
 func (*MoveStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MoveStatus) GetRangeId() uint64 {
@@ -3477,7 +3587,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[38]
+	mi := &file_latitude_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3599,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[38]
+	mi := &file_latitude_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3612,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CancelMoveRequest) GetRangeId() uint64 {
@@ -3520,7 +3630,7 @@ type CancelMoveReply struct {
 
 func (x *CancelMoveReply) Reset() {
 	*x = CancelMoveReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[39]
+	mi := &file_latitude_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3532,7 +3642,7 @@ func (x *CancelMoveReply) String() string {
 func (*CancelMoveReply) ProtoMessage() {}
 
 func (x *CancelMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[39]
+	mi := &file_latitude_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3545,7 +3655,7 @@ func (x *CancelMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveReply.ProtoReflect.Descriptor instead.
 func (*CancelMoveReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 type SplitRangeRequest struct {
@@ -3559,7 +3669,7 @@ type SplitRangeRequest struct {
 
 func (x *SplitRangeRequest) Reset() {
 	*x = SplitRangeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[40]
+	mi := &file_latitude_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3681,7 @@ func (x *SplitRangeRequest) String() string {
 func (*SplitRangeRequest) ProtoMessage() {}
 
 func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[40]
+	mi := &file_latitude_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3694,7 @@ func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeRequest.ProtoReflect.Descriptor instead.
 func (*SplitRangeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SplitRangeRequest) GetKeyspace() string {
@@ -3615,7 +3725,7 @@ type SplitRangeReply struct {
 
 func (x *SplitRangeReply) Reset() {
 	*x = SplitRangeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[41]
+	mi := &file_latitude_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3737,7 @@ func (x *SplitRangeReply) String() string {
 func (*SplitRangeReply) ProtoMessage() {}
 
 func (x *SplitRangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[41]
+	mi := &file_latitude_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3750,7 @@ func (x *SplitRangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeReply.ProtoReflect.Descriptor instead.
 func (*SplitRangeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SplitRangeReply) GetLeftRangeId() uint64 {
@@ -3676,7 +3786,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[42]
+	mi := &file_latitude_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3688,7 +3798,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[42]
+	mi := &file_latitude_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3701,7 +3811,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PlanRequest) GetJoin() []*RegionReplicas {
@@ -3734,7 +3844,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	mi := &file_latitude_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +3856,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	mi := &file_latitude_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +3869,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PlanReply) GetMoves() []*PlannedMove {
@@ -3800,7 +3910,7 @@ type NewNode struct {
 
 func (x *NewNode) Reset() {
 	*x = NewNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	mi := &file_latitude_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3922,7 @@ func (x *NewNode) String() string {
 func (*NewNode) ProtoMessage() {}
 
 func (x *NewNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	mi := &file_latitude_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3935,7 @@ func (x *NewNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewNode.ProtoReflect.Descriptor instead.
 func (*NewNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NewNode) GetNode() uint32 {
@@ -3859,7 +3969,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	mi := &file_latitude_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +3981,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	mi := &file_latitude_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +3994,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PlannedMove) GetRangeId() uint64 {
@@ -3948,7 +4058,7 @@ type BlockedMove struct {
 
 func (x *BlockedMove) Reset() {
 	*x = BlockedMove{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	mi := &file_latitude_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3960,7 +4070,7 @@ func (x *BlockedMove) String() string {
 func (*BlockedMove) ProtoMessage() {}
 
 func (x *BlockedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	mi := &file_latitude_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3973,7 +4083,7 @@ func (x *BlockedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedMove.ProtoReflect.Descriptor instead.
 func (*BlockedMove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BlockedMove) GetRangeId() uint64 {
@@ -4018,7 +4128,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	mi := &file_latitude_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4030,7 +4140,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	mi := &file_latitude_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4043,7 +4153,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LoadRequest) GetKeyspace() string {
@@ -4086,7 +4196,7 @@ type LoadReply struct {
 
 func (x *LoadReply) Reset() {
 	*x = LoadReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4208,7 @@ func (x *LoadReply) String() string {
 func (*LoadReply) ProtoMessage() {}
 
 func (x *LoadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4221,7 @@ func (x *LoadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadReply.ProtoReflect.Descriptor instead.
 func (*LoadReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LoadReply) GetNodes() []*NodeLoad {
@@ -4175,7 +4285,7 @@ type KeyspaceLoad struct {
 
 func (x *KeyspaceLoad) Reset() {
 	*x = KeyspaceLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4187,7 +4297,7 @@ func (x *KeyspaceLoad) String() string {
 func (*KeyspaceLoad) ProtoMessage() {}
 
 func (x *KeyspaceLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4200,7 +4310,7 @@ func (x *KeyspaceLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceLoad.ProtoReflect.Descriptor instead.
 func (*KeyspaceLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KeyspaceLoad) GetKeyspace() string {
@@ -4236,7 +4346,7 @@ type RoundTrip struct {
 
 func (x *RoundTrip) Reset() {
 	*x = RoundTrip{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4248,7 +4358,7 @@ func (x *RoundTrip) String() string {
 func (*RoundTrip) ProtoMessage() {}
 
 func (x *RoundTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4261,7 +4371,7 @@ func (x *RoundTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
 func (*RoundTrip) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RoundTrip) GetFromRegion() string {
@@ -4300,7 +4410,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4422,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4435,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Rates) GetLogWrites() float64 {
@@ -4383,7 +4493,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4395,7 +4505,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4408,7 +4518,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodeLoad) GetNode() uint32 {
@@ -4517,7 +4627,7 @@ type Latencies struct {
 
 func (x *Latencies) Reset() {
 	*x = Latencies{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4639,7 @@ func (x *Latencies) String() string {
 func (*Latencies) ProtoMessage() {}
 
 func (x *Latencies) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4652,7 @@ func (x *Latencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latencies.ProtoReflect.Descriptor instead.
 func (*Latencies) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Latencies) GetLevel() Level {
@@ -4577,7 +4687,7 @@ type RegionLoad struct {
 
 func (x *RegionLoad) Reset() {
 	*x = RegionLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4699,7 @@ func (x *RegionLoad) String() string {
 func (*RegionLoad) ProtoMessage() {}
 
 func (x *RegionLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4712,7 @@ func (x *RegionLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionLoad.ProtoReflect.Descriptor instead.
 func (*RegionLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RegionLoad) GetRegion() string {
@@ -4639,7 +4749,7 @@ type RangeLoad struct {
 
 func (x *RangeLoad) Reset() {
 	*x = RangeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4761,7 @@ func (x *RangeLoad) String() string {
 func (*RangeLoad) ProtoMessage() {}
 
 func (x *RangeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4774,7 @@ func (x *RangeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLoad.ProtoReflect.Descriptor instead.
 func (*RangeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RangeLoad) GetRangeId() uint64 {
@@ -4744,7 +4854,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4756,7 +4866,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4769,7 +4879,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HotKey) GetRangeId() uint64 {
@@ -4808,7 +4918,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4930,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4943,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 type FinishUpgradeReply struct {
@@ -4846,7 +4956,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +4968,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +4981,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FinishUpgradeReply) GetFeatureLevel() uint32 {
@@ -4890,7 +5000,7 @@ type ExplainRangeRequest struct {
 
 func (x *ExplainRangeRequest) Reset() {
 	*x = ExplainRangeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5012,7 @@ func (x *ExplainRangeRequest) String() string {
 func (*ExplainRangeRequest) ProtoMessage() {}
 
 func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5025,7 @@ func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRangeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExplainRangeRequest) GetRangeId() uint64 {
@@ -4939,7 +5049,7 @@ type ExplainRangeReply struct {
 
 func (x *ExplainRangeReply) Reset() {
 	*x = ExplainRangeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4951,7 +5061,7 @@ func (x *ExplainRangeReply) String() string {
 func (*ExplainRangeReply) ProtoMessage() {}
 
 func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4964,7 +5074,7 @@ func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeReply.ProtoReflect.Descriptor instead.
 func (*ExplainRangeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExplainRangeReply) GetRange() *RangeLoad {
@@ -5007,7 +5117,7 @@ type ReplicaPlace struct {
 
 func (x *ReplicaPlace) Reset() {
 	*x = ReplicaPlace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5019,7 +5129,7 @@ func (x *ReplicaPlace) String() string {
 func (*ReplicaPlace) ProtoMessage() {}
 
 func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5032,7 +5142,7 @@ func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaPlace.ProtoReflect.Descriptor instead.
 func (*ReplicaPlace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReplicaPlace) GetNode() uint32 {
@@ -5082,7 +5192,7 @@ type ExplainKeyRequest struct {
 
 func (x *ExplainKeyRequest) Reset() {
 	*x = ExplainKeyRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5094,7 +5204,7 @@ func (x *ExplainKeyRequest) String() string {
 func (*ExplainKeyRequest) ProtoMessage() {}
 
 func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5107,7 +5217,7 @@ func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExplainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ExplainKeyRequest) GetKeyspace() string {
@@ -5178,7 +5288,7 @@ type ExplainKeyReply struct {
 
 func (x *ExplainKeyReply) Reset() {
 	*x = ExplainKeyReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5190,7 +5300,7 @@ func (x *ExplainKeyReply) String() string {
 func (*ExplainKeyReply) ProtoMessage() {}
 
 func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5203,7 +5313,7 @@ func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyReply.ProtoReflect.Descriptor instead.
 func (*ExplainKeyReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ExplainKeyReply) GetRangeId() uint64 {
@@ -5270,7 +5380,7 @@ type LevelPrediction struct {
 
 func (x *LevelPrediction) Reset() {
 	*x = LevelPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5392,7 @@ func (x *LevelPrediction) String() string {
 func (*LevelPrediction) ProtoMessage() {}
 
 func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5405,7 @@ func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelPrediction.ProtoReflect.Descriptor instead.
 func (*LevelPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LevelPrediction) GetLevel() Level {
@@ -5351,7 +5461,7 @@ type RegionPrediction struct {
 
 func (x *RegionPrediction) Reset() {
 	*x = RegionPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5363,7 +5473,7 @@ func (x *RegionPrediction) String() string {
 func (*RegionPrediction) ProtoMessage() {}
 
 func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5376,7 +5486,7 @@ func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPrediction.ProtoReflect.Descriptor instead.
 func (*RegionPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RegionPrediction) GetRegion() string {
@@ -5430,7 +5540,7 @@ type SetRebalancerRequest struct {
 
 func (x *SetRebalancerRequest) Reset() {
 	*x = SetRebalancerRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5442,7 +5552,7 @@ func (x *SetRebalancerRequest) String() string {
 func (*SetRebalancerRequest) ProtoMessage() {}
 
 func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5455,7 +5565,7 @@ func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerRequest.ProtoReflect.Descriptor instead.
 func (*SetRebalancerRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetRebalancerRequest) GetPaused() bool {
@@ -5473,7 +5583,7 @@ type SetRebalancerReply struct {
 
 func (x *SetRebalancerReply) Reset() {
 	*x = SetRebalancerReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5595,7 @@ func (x *SetRebalancerReply) String() string {
 func (*SetRebalancerReply) ProtoMessage() {}
 
 func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5608,7 @@ func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerReply.ProtoReflect.Descriptor instead.
 func (*SetRebalancerReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 type SetNodeRequest struct {
@@ -5513,7 +5623,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +5635,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +5648,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -5564,7 +5674,7 @@ type SetNodeReply struct {
 
 func (x *SetNodeReply) Reset() {
 	*x = SetNodeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5686,7 @@ func (x *SetNodeReply) String() string {
 func (*SetNodeReply) ProtoMessage() {}
 
 func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5699,7 @@ func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeReply.ProtoReflect.Descriptor instead.
 func (*SetNodeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SetNodeReply) GetNode() *NodeStatus {
@@ -5621,7 +5731,7 @@ type AlterKeyspaceRequest struct {
 
 func (x *AlterKeyspaceRequest) Reset() {
 	*x = AlterKeyspaceRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5633,7 +5743,7 @@ func (x *AlterKeyspaceRequest) String() string {
 func (*AlterKeyspaceRequest) ProtoMessage() {}
 
 func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5646,7 +5756,7 @@ func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AlterKeyspaceRequest) GetName() string {
@@ -5729,7 +5839,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5741,7 +5851,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5754,7 +5864,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Placement) GetRegions() []*RegionReplicas {
@@ -5773,7 +5883,7 @@ type AlterKeyspaceReply struct {
 
 func (x *AlterKeyspaceReply) Reset() {
 	*x = AlterKeyspaceReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5785,7 +5895,7 @@ func (x *AlterKeyspaceReply) String() string {
 func (*AlterKeyspaceReply) ProtoMessage() {}
 
 func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5798,7 +5908,7 @@ func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceReply.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *AlterKeyspaceReply) GetKeyspace() *KeyspaceStatus {
@@ -5821,7 +5931,7 @@ type Home struct {
 
 func (x *Home) Reset() {
 	*x = Home{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5833,7 +5943,7 @@ func (x *Home) String() string {
 func (*Home) ProtoMessage() {}
 
 func (x *Home) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5846,7 +5956,7 @@ func (x *Home) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Home.ProtoReflect.Descriptor instead.
 func (*Home) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Home) GetPrefix() []byte {
@@ -5882,7 +5992,7 @@ type SetHomeRequest struct {
 
 func (x *SetHomeRequest) Reset() {
 	*x = SetHomeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5894,7 +6004,7 @@ func (x *SetHomeRequest) String() string {
 func (*SetHomeRequest) ProtoMessage() {}
 
 func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5907,7 +6017,7 @@ func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeRequest.ProtoReflect.Descriptor instead.
 func (*SetHomeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetHomeRequest) GetKeyspace() string {
@@ -5941,7 +6051,7 @@ type SetHomeReply struct {
 
 func (x *SetHomeReply) Reset() {
 	*x = SetHomeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5953,7 +6063,7 @@ func (x *SetHomeReply) String() string {
 func (*SetHomeReply) ProtoMessage() {}
 
 func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5966,7 +6076,7 @@ func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeReply.ProtoReflect.Descriptor instead.
 func (*SetHomeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetHomeReply) GetChanged() bool {
@@ -5985,7 +6095,7 @@ type ListHomesRequest struct {
 
 func (x *ListHomesRequest) Reset() {
 	*x = ListHomesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5997,7 +6107,7 @@ func (x *ListHomesRequest) String() string {
 func (*ListHomesRequest) ProtoMessage() {}
 
 func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6010,7 +6120,7 @@ func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesRequest.ProtoReflect.Descriptor instead.
 func (*ListHomesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListHomesRequest) GetKeyspace() string {
@@ -6030,7 +6140,7 @@ type ListHomesReply struct {
 
 func (x *ListHomesReply) Reset() {
 	*x = ListHomesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6042,7 +6152,7 @@ func (x *ListHomesReply) String() string {
 func (*ListHomesReply) ProtoMessage() {}
 
 func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6055,7 +6165,7 @@ func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesReply.ProtoReflect.Descriptor instead.
 func (*ListHomesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListHomesReply) GetHomes() []*HomeStatus {
@@ -6078,7 +6188,7 @@ type HomeStatus struct {
 
 func (x *HomeStatus) Reset() {
 	*x = HomeStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6090,7 +6200,7 @@ func (x *HomeStatus) String() string {
 func (*HomeStatus) ProtoMessage() {}
 
 func (x *HomeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6103,7 +6213,7 @@ func (x *HomeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HomeStatus.ProtoReflect.Descriptor instead.
 func (*HomeStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HomeStatus) GetHome() *Home {
@@ -6138,7 +6248,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +6260,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +6273,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditRequest) GetRangeId() uint64 {
@@ -6195,7 +6305,7 @@ type AuditReply struct {
 
 func (x *AuditReply) Reset() {
 	*x = AuditReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6317,7 @@ func (x *AuditReply) String() string {
 func (*AuditReply) ProtoMessage() {}
 
 func (x *AuditReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6330,7 @@ func (x *AuditReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditReply.ProtoReflect.Descriptor instead.
 func (*AuditReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AuditReply) GetRangeId() uint64 {
@@ -6289,7 +6399,7 @@ type ReplicaAudit struct {
 
 func (x *ReplicaAudit) Reset() {
 	*x = ReplicaAudit{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6301,7 +6411,7 @@ func (x *ReplicaAudit) String() string {
 func (*ReplicaAudit) ProtoMessage() {}
 
 func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6314,7 +6424,7 @@ func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaAudit.ProtoReflect.Descriptor instead.
 func (*ReplicaAudit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReplicaAudit) GetNode() uint32 {
@@ -6399,7 +6509,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6411,7 +6521,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6424,7 +6534,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *User) GetName() string {
@@ -6494,7 +6604,7 @@ type RoleGrant struct {
 
 func (x *RoleGrant) Reset() {
 	*x = RoleGrant{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6506,7 +6616,7 @@ func (x *RoleGrant) String() string {
 func (*RoleGrant) ProtoMessage() {}
 
 func (x *RoleGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6519,7 +6629,7 @@ func (x *RoleGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleGrant.ProtoReflect.Descriptor instead.
 func (*RoleGrant) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RoleGrant) GetName() string {
@@ -6579,7 +6689,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6591,7 +6701,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6604,7 +6714,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6682,7 +6792,7 @@ type SetUserReply struct {
 
 func (x *SetUserReply) Reset() {
 	*x = SetUserReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6694,7 +6804,7 @@ func (x *SetUserReply) String() string {
 func (*SetUserReply) ProtoMessage() {}
 
 func (x *SetUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6707,7 +6817,7 @@ func (x *SetUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserReply.ProtoReflect.Descriptor instead.
 func (*SetUserReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetUserReply) GetUser() *User {
@@ -6737,7 +6847,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6749,7 +6859,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6762,7 +6872,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SetRoleRequest) GetRole() *RoleGrant {
@@ -6794,7 +6904,7 @@ type SetRoleReply struct {
 
 func (x *SetRoleReply) Reset() {
 	*x = SetRoleReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +6916,7 @@ func (x *SetRoleReply) String() string {
 func (*SetRoleReply) ProtoMessage() {}
 
 func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +6929,7 @@ func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleReply.ProtoReflect.Descriptor instead.
 func (*SetRoleReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type ListUsersRequest struct {
@@ -6830,7 +6940,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6842,7 +6952,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6855,7 +6965,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ListUsersReply struct {
@@ -6868,7 +6978,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6880,7 +6990,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6893,7 +7003,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -6921,7 +7031,7 @@ type ExportKeyspacesRequest struct {
 
 func (x *ExportKeyspacesRequest) Reset() {
 	*x = ExportKeyspacesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +7043,7 @@ func (x *ExportKeyspacesRequest) String() string {
 func (*ExportKeyspacesRequest) ProtoMessage() {}
 
 func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7056,7 @@ func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExportKeyspacesRequest) GetCheck() *CreateKeyspaceRequest {
@@ -6965,7 +7075,7 @@ type ExportKeyspacesReply struct {
 
 func (x *ExportKeyspacesReply) Reset() {
 	*x = ExportKeyspacesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6977,7 +7087,7 @@ func (x *ExportKeyspacesReply) String() string {
 func (*ExportKeyspacesReply) ProtoMessage() {}
 
 func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6990,7 +7100,7 @@ func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesReply.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExportKeyspacesReply) GetKeyspaces() []*ExportedKeyspace {
@@ -7012,7 +7122,7 @@ type ExportedKeyspace struct {
 
 func (x *ExportedKeyspace) Reset() {
 	*x = ExportedKeyspace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7024,7 +7134,7 @@ func (x *ExportedKeyspace) String() string {
 func (*ExportedKeyspace) ProtoMessage() {}
 
 func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7037,7 +7147,7 @@ func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportedKeyspace.ProtoReflect.Descriptor instead.
 func (*ExportedKeyspace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ExportedKeyspace) GetKeyspaceId() uint32 {
@@ -7062,7 +7172,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7074,7 +7184,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7087,7 +7197,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 // Roles, and users with their credentials.
@@ -7101,7 +7211,7 @@ type Accounts struct {
 
 func (x *Accounts) Reset() {
 	*x = Accounts{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7113,7 +7223,7 @@ func (x *Accounts) String() string {
 func (*Accounts) ProtoMessage() {}
 
 func (x *Accounts) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7126,7 +7236,7 @@ func (x *Accounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Accounts.ProtoReflect.Descriptor instead.
 func (*Accounts) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Accounts) GetRoles() []*RoleGrant {
@@ -7157,7 +7267,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7169,7 +7279,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7182,7 +7292,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Account) GetUser() *User {
@@ -7216,7 +7326,7 @@ type ImportUsersReply struct {
 
 func (x *ImportUsersReply) Reset() {
 	*x = ImportUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7228,7 +7338,7 @@ func (x *ImportUsersReply) String() string {
 func (*ImportUsersReply) ProtoMessage() {}
 
 func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7241,7 +7351,7 @@ func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersReply.ProtoReflect.Descriptor instead.
 func (*ImportUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ImportUsersReply) GetKept() []string {
@@ -7259,7 +7369,7 @@ type SurveyStoreRequest struct {
 
 func (x *SurveyStoreRequest) Reset() {
 	*x = SurveyStoreRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7381,7 @@ func (x *SurveyStoreRequest) String() string {
 func (*SurveyStoreRequest) ProtoMessage() {}
 
 func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7394,7 @@ func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStoreRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type SurveyStoreReply struct {
@@ -7297,7 +7407,7 @@ type SurveyStoreReply struct {
 
 func (x *SurveyStoreReply) Reset() {
 	*x = SurveyStoreReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7309,7 +7419,7 @@ func (x *SurveyStoreReply) String() string {
 func (*SurveyStoreReply) ProtoMessage() {}
 
 func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7322,7 +7432,7 @@ func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreReply.ProtoReflect.Descriptor instead.
 func (*SurveyStoreReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SurveyStoreReply) GetSurvey() []byte {
@@ -7344,7 +7454,7 @@ type ApplyRecoveryRequest struct {
 
 func (x *ApplyRecoveryRequest) Reset() {
 	*x = ApplyRecoveryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7356,7 +7466,7 @@ func (x *ApplyRecoveryRequest) String() string {
 func (*ApplyRecoveryRequest) ProtoMessage() {}
 
 func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7369,7 +7479,7 @@ func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ApplyRecoveryRequest) GetPlan() []byte {
@@ -7394,7 +7504,7 @@ type ApplyRecoveryReply struct {
 
 func (x *ApplyRecoveryReply) Reset() {
 	*x = ApplyRecoveryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7516,7 @@ func (x *ApplyRecoveryReply) String() string {
 func (*ApplyRecoveryReply) ProtoMessage() {}
 
 func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7529,7 @@ func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryReply.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 type ListTransactionsRequest struct {
@@ -7430,7 +7540,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7442,7 +7552,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7455,7 +7565,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 type ListTransactionsReply struct {
@@ -7470,7 +7580,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7482,7 +7592,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7495,7 +7605,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*OpenTransaction {
@@ -7533,7 +7643,7 @@ type OpenTransaction struct {
 
 func (x *OpenTransaction) Reset() {
 	*x = OpenTransaction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7545,7 +7655,7 @@ func (x *OpenTransaction) String() string {
 func (*OpenTransaction) ProtoMessage() {}
 
 func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7558,7 +7668,7 @@ func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenTransaction.ProtoReflect.Descriptor instead.
 func (*OpenTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *OpenTransaction) GetId() string {
@@ -7627,7 +7737,7 @@ type TransactionKey struct {
 
 func (x *TransactionKey) Reset() {
 	*x = TransactionKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7639,7 +7749,7 @@ func (x *TransactionKey) String() string {
 func (*TransactionKey) ProtoMessage() {}
 
 func (x *TransactionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7652,7 +7762,7 @@ func (x *TransactionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionKey.ProtoReflect.Descriptor instead.
 func (*TransactionKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TransactionKey) GetKeyspace() string {
@@ -7701,7 +7811,7 @@ type AwaitedRange struct {
 
 func (x *AwaitedRange) Reset() {
 	*x = AwaitedRange{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7713,7 +7823,7 @@ func (x *AwaitedRange) String() string {
 func (*AwaitedRange) ProtoMessage() {}
 
 func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7726,7 +7836,7 @@ func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitedRange.ProtoReflect.Descriptor instead.
 func (*AwaitedRange) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *AwaitedRange) GetRangeId() uint64 {
@@ -7754,7 +7864,7 @@ type StoppedFold struct {
 
 func (x *StoppedFold) Reset() {
 	*x = StoppedFold{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7766,7 +7876,7 @@ func (x *StoppedFold) String() string {
 func (*StoppedFold) ProtoMessage() {}
 
 func (x *StoppedFold) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7779,7 +7889,7 @@ func (x *StoppedFold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoppedFold.ProtoReflect.Descriptor instead.
 func (*StoppedFold) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StoppedFold) GetRangeId() uint64 {
@@ -7810,7 +7920,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7822,7 +7932,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7835,7 +7945,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListEventsRequest) GetAgeMaxMs() uint64 {
@@ -7870,7 +7980,7 @@ type ListEventsReply struct {
 
 func (x *ListEventsReply) Reset() {
 	*x = ListEventsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7882,7 +7992,7 @@ func (x *ListEventsReply) String() string {
 func (*ListEventsReply) ProtoMessage() {}
 
 func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7895,7 +8005,7 @@ func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsReply.ProtoReflect.Descriptor instead.
 func (*ListEventsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListEventsReply) GetEvents() []*ClusterEvent {
@@ -7927,7 +8037,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7939,7 +8049,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7952,7 +8062,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ClusterEvent) GetNode() uint32 {
@@ -7994,7 +8104,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8006,7 +8116,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8019,7 +8129,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *MissingNode) GetNode() uint32 {
@@ -8046,7 +8156,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8058,7 +8168,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8071,7 +8181,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *HistoryRequest) GetLatencies() bool {
@@ -8094,7 +8204,7 @@ type HistoryReply struct {
 
 func (x *HistoryReply) Reset() {
 	*x = HistoryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8106,7 +8216,7 @@ func (x *HistoryReply) String() string {
 func (*HistoryReply) ProtoMessage() {}
 
 func (x *HistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8119,7 +8229,7 @@ func (x *HistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryReply.ProtoReflect.Descriptor instead.
 func (*HistoryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *HistoryReply) GetSamples() []*HistorySample {
@@ -8158,7 +8268,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8170,7 +8280,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8183,7 +8293,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HistorySample) GetFromUnixMs() uint64 {
@@ -8224,7 +8334,7 @@ type ErrorCount struct {
 
 func (x *ErrorCount) Reset() {
 	*x = ErrorCount{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8236,7 +8346,7 @@ func (x *ErrorCount) String() string {
 func (*ErrorCount) ProtoMessage() {}
 
 func (x *ErrorCount) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8249,7 +8359,7 @@ func (x *ErrorCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorCount.ProtoReflect.Descriptor instead.
 func (*ErrorCount) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ErrorCount) GetReason() string {
@@ -8276,7 +8386,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8288,7 +8398,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8301,7 +8411,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DiagnoseRequest) GetNode() uint32 {
@@ -8325,7 +8435,7 @@ type DiagnoseReply struct {
 
 func (x *DiagnoseReply) Reset() {
 	*x = DiagnoseReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8337,7 +8447,7 @@ func (x *DiagnoseReply) String() string {
 func (*DiagnoseReply) ProtoMessage() {}
 
 func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8350,7 +8460,7 @@ func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseReply.ProtoReflect.Descriptor instead.
 func (*DiagnoseReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DiagnoseReply) GetStatus() *StatusReply {
@@ -8393,7 +8503,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8405,7 +8515,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8418,7 +8528,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ConfigureRequest) GetNode() uint32 {
@@ -8446,7 +8556,7 @@ type ConfigureReply struct {
 
 func (x *ConfigureReply) Reset() {
 	*x = ConfigureReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8458,7 +8568,7 @@ func (x *ConfigureReply) String() string {
 func (*ConfigureReply) ProtoMessage() {}
 
 func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8471,7 +8581,7 @@ func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureReply.ProtoReflect.Descriptor instead.
 func (*ConfigureReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ConfigureReply) GetNodes() []*NodeSettings {
@@ -8498,7 +8608,7 @@ type NodeSettings struct {
 
 func (x *NodeSettings) Reset() {
 	*x = NodeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8510,7 +8620,7 @@ func (x *NodeSettings) String() string {
 func (*NodeSettings) ProtoMessage() {}
 
 func (x *NodeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8523,7 +8633,7 @@ func (x *NodeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSettings.ProtoReflect.Descriptor instead.
 func (*NodeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *NodeSettings) GetNode() uint32 {
@@ -8554,7 +8664,7 @@ type RuntimeSettings struct {
 
 func (x *RuntimeSettings) Reset() {
 	*x = RuntimeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8566,7 +8676,7 @@ func (x *RuntimeSettings) String() string {
 func (*RuntimeSettings) ProtoMessage() {}
 
 func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8579,7 +8689,7 @@ func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSettings.ProtoReflect.Descriptor instead.
 func (*RuntimeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RuntimeSettings) GetLogLevel() string {
@@ -8632,7 +8742,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8644,7 +8754,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8657,7 +8767,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RecordBackupRequest) GetPlace() string {
@@ -8696,7 +8806,7 @@ type RecordBackupReply struct {
 
 func (x *RecordBackupReply) Reset() {
 	*x = RecordBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8708,7 +8818,7 @@ func (x *RecordBackupReply) String() string {
 func (*RecordBackupReply) ProtoMessage() {}
 
 func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8721,7 +8831,7 @@ func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupReply.ProtoReflect.Descriptor instead.
 func (*RecordBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 type ForgetBackupRequest struct {
@@ -8733,7 +8843,7 @@ type ForgetBackupRequest struct {
 
 func (x *ForgetBackupRequest) Reset() {
 	*x = ForgetBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8745,7 +8855,7 @@ func (x *ForgetBackupRequest) String() string {
 func (*ForgetBackupRequest) ProtoMessage() {}
 
 func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8758,7 +8868,7 @@ func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ForgetBackupRequest) GetPlace() string {
@@ -8778,7 +8888,7 @@ type ForgetBackupReply struct {
 
 func (x *ForgetBackupReply) Reset() {
 	*x = ForgetBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8790,7 +8900,7 @@ func (x *ForgetBackupReply) String() string {
 func (*ForgetBackupReply) ProtoMessage() {}
 
 func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8803,7 +8913,7 @@ func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupReply.ProtoReflect.Descriptor instead.
 func (*ForgetBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ForgetBackupReply) GetFound() bool {
@@ -8830,7 +8940,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8842,7 +8952,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8855,7 +8965,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *BackupStatus) GetPlace() string {
@@ -8911,7 +9021,7 @@ type ConsumerLag struct {
 
 func (x *ConsumerLag) Reset() {
 	*x = ConsumerLag{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8923,7 +9033,7 @@ func (x *ConsumerLag) String() string {
 func (*ConsumerLag) ProtoMessage() {}
 
 func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8936,7 +9046,7 @@ func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerLag.ProtoReflect.Descriptor instead.
 func (*ConsumerLag) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ConsumerLag) GetName() string {
@@ -9026,7 +9136,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06health\x18\x16 \x01(\v2\x1a.latitude.v1.ClusterHealthR\x06health\x12\x1a\n" +
 	"\bwarnings\x18\x17 \x03(\tR\bwarnings\x123\n" +
 	"\abackups\x18\x1e \x03(\v2\x19.latitude.v1.BackupStatusR\abackups\x126\n" +
-	"\tconsumers\x18\x1f \x03(\v2\x18.latitude.v1.ConsumerLagR\tconsumers\"\xf3\x03\n" +
+	"\tconsumers\x18\x1f \x03(\v2\x18.latitude.v1.ConsumerLagR\tconsumers\"\xa2\x04\n" +
 	"\rClusterHealth\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12!\n" +
@@ -9041,9 +9151,21 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	" \x03(\x04R\bunstable\x12/\n" +
 	"\x06needed\x18\v \x03(\v2\x17.latitude.v1.NeededNodeR\x06needed\x121\n" +
 	"\bshedding\x18\f \x03(\v2\x15.latitude.v1.SheddingR\bshedding\x129\n" +
-	"\tsnapshots\x18\r \x03(\v2\x1b.latitude.v1.SnapshotStatusR\tsnapshotsB\n" +
+	"\tsnapshots\x18\r \x03(\v2\x1b.latitude.v1.SnapshotStatusR\tsnapshots\x12-\n" +
+	"\x05links\x18\x0e \x03(\v2\x17.latitude.v1.LinkStatusR\x05linksB\n" +
 	"\n" +
-	"\b_healthy\"\xa3\x02\n" +
+	"\b_healthy\"\xea\x01\n" +
+	"\n" +
+	"LinkStatus\x12\x19\n" +
+	"\blow_node\x18\x01 \x01(\rR\alowNode\x12\x1b\n" +
+	"\thigh_node\x18\x02 \x01(\rR\bhighNode\x12\x16\n" +
+	"\x06broken\x18\x03 \x01(\bR\x06broken\x12\x16\n" +
+	"\x06relays\x18\x04 \x03(\rR\x06relays\x12 \n" +
+	"\tno_detour\x18\x05 \x01(\tH\x00R\bnoDetour\x88\x01\x01\x12\"\n" +
+	"\rround_trip_us\x18\x06 \x01(\x04R\vroundTripUs\x12 \n" +
+	"\vdescription\x18\a \x01(\tR\vdescriptionB\f\n" +
+	"\n" +
+	"_no_detour\"\xa3\x02\n" +
 	"\x0eSnapshotStatus\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\rR\bfromNode\x12\x17\n" +
@@ -9764,7 +9886,7 @@ func file_latitude_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
+var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
 var file_latitude_v1_admin_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: latitude.v1.NodeState
 	(HeldBack)(0),                   // 1: latitude.v1.HeldBack
@@ -9780,324 +9902,326 @@ var file_latitude_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),           // 11: latitude.v1.StatusRequest
 	(*StatusReply)(nil),             // 12: latitude.v1.StatusReply
 	(*ClusterHealth)(nil),           // 13: latitude.v1.ClusterHealth
-	(*SnapshotStatus)(nil),          // 14: latitude.v1.SnapshotStatus
-	(*Shedding)(nil),                // 15: latitude.v1.Shedding
-	(*NeededNode)(nil),              // 16: latitude.v1.NeededNode
-	(*ListNodesRequest)(nil),        // 17: latitude.v1.ListNodesRequest
-	(*ListNodesReply)(nil),          // 18: latitude.v1.ListNodesReply
-	(*NodeStatus)(nil),              // 19: latitude.v1.NodeStatus
-	(*ListRangesRequest)(nil),       // 20: latitude.v1.ListRangesRequest
-	(*ListRangesReply)(nil),         // 21: latitude.v1.ListRangesReply
-	(*ListDeltasRequest)(nil),       // 22: latitude.v1.ListDeltasRequest
-	(*ListDeltasReply)(nil),         // 23: latitude.v1.ListDeltasReply
-	(*UnfoldedDeltas)(nil),          // 24: latitude.v1.UnfoldedDeltas
-	(*ListOriginsRequest)(nil),      // 25: latitude.v1.ListOriginsRequest
-	(*ListOriginsReply)(nil),        // 26: latitude.v1.ListOriginsReply
-	(*OriginStatus)(nil),            // 27: latitude.v1.OriginStatus
-	(*SetOriginRequest)(nil),        // 28: latitude.v1.SetOriginRequest
-	(*SetOriginReply)(nil),          // 29: latitude.v1.SetOriginReply
-	(*RangeStatus)(nil),             // 30: latitude.v1.RangeStatus
-	(*ReplicaStatus)(nil),           // 31: latitude.v1.ReplicaStatus
-	(*RegionReplicas)(nil),          // 32: latitude.v1.RegionReplicas
-	(*CreateKeyspaceRequest)(nil),   // 33: latitude.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceReply)(nil),     // 34: latitude.v1.CreateKeyspaceReply
-	(*ListKeyspacesRequest)(nil),    // 35: latitude.v1.ListKeyspacesRequest
-	(*ListKeyspacesReply)(nil),      // 36: latitude.v1.ListKeyspacesReply
-	(*KeyspaceStatus)(nil),          // 37: latitude.v1.KeyspaceStatus
-	(*DropKeyspaceRequest)(nil),     // 38: latitude.v1.DropKeyspaceRequest
-	(*DropKeyspaceReply)(nil),       // 39: latitude.v1.DropKeyspaceReply
-	(*TransferLeaderRequest)(nil),   // 40: latitude.v1.TransferLeaderRequest
-	(*TransferLeaderReply)(nil),     // 41: latitude.v1.TransferLeaderReply
-	(*MoveReplicaRequest)(nil),      // 42: latitude.v1.MoveReplicaRequest
-	(*MoveReplicaReply)(nil),        // 43: latitude.v1.MoveReplicaReply
-	(*ListMovesRequest)(nil),        // 44: latitude.v1.ListMovesRequest
-	(*ListMovesReply)(nil),          // 45: latitude.v1.ListMovesReply
-	(*MoveStatus)(nil),              // 46: latitude.v1.MoveStatus
-	(*CancelMoveRequest)(nil),       // 47: latitude.v1.CancelMoveRequest
-	(*CancelMoveReply)(nil),         // 48: latitude.v1.CancelMoveReply
-	(*SplitRangeRequest)(nil),       // 49: latitude.v1.SplitRangeRequest
-	(*SplitRangeReply)(nil),         // 50: latitude.v1.SplitRangeReply
-	(*PlanRequest)(nil),             // 51: latitude.v1.PlanRequest
-	(*PlanReply)(nil),               // 52: latitude.v1.PlanReply
-	(*NewNode)(nil),                 // 53: latitude.v1.NewNode
-	(*PlannedMove)(nil),             // 54: latitude.v1.PlannedMove
-	(*BlockedMove)(nil),             // 55: latitude.v1.BlockedMove
-	(*LoadRequest)(nil),             // 56: latitude.v1.LoadRequest
-	(*LoadReply)(nil),               // 57: latitude.v1.LoadReply
-	(*KeyspaceLoad)(nil),            // 58: latitude.v1.KeyspaceLoad
-	(*RoundTrip)(nil),               // 59: latitude.v1.RoundTrip
-	(*Rates)(nil),                   // 60: latitude.v1.Rates
-	(*NodeLoad)(nil),                // 61: latitude.v1.NodeLoad
-	(*Latencies)(nil),               // 62: latitude.v1.Latencies
-	(*RegionLoad)(nil),              // 63: latitude.v1.RegionLoad
-	(*RangeLoad)(nil),               // 64: latitude.v1.RangeLoad
-	(*HotKey)(nil),                  // 65: latitude.v1.HotKey
-	(*FinishUpgradeRequest)(nil),    // 66: latitude.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),      // 67: latitude.v1.FinishUpgradeReply
-	(*ExplainRangeRequest)(nil),     // 68: latitude.v1.ExplainRangeRequest
-	(*ExplainRangeReply)(nil),       // 69: latitude.v1.ExplainRangeReply
-	(*ReplicaPlace)(nil),            // 70: latitude.v1.ReplicaPlace
-	(*ExplainKeyRequest)(nil),       // 71: latitude.v1.ExplainKeyRequest
-	(*ExplainKeyReply)(nil),         // 72: latitude.v1.ExplainKeyReply
-	(*LevelPrediction)(nil),         // 73: latitude.v1.LevelPrediction
-	(*RegionPrediction)(nil),        // 74: latitude.v1.RegionPrediction
-	(*SetRebalancerRequest)(nil),    // 75: latitude.v1.SetRebalancerRequest
-	(*SetRebalancerReply)(nil),      // 76: latitude.v1.SetRebalancerReply
-	(*SetNodeRequest)(nil),          // 77: latitude.v1.SetNodeRequest
-	(*SetNodeReply)(nil),            // 78: latitude.v1.SetNodeReply
-	(*AlterKeyspaceRequest)(nil),    // 79: latitude.v1.AlterKeyspaceRequest
-	(*Placement)(nil),               // 80: latitude.v1.Placement
-	(*AlterKeyspaceReply)(nil),      // 81: latitude.v1.AlterKeyspaceReply
-	(*Home)(nil),                    // 82: latitude.v1.Home
-	(*SetHomeRequest)(nil),          // 83: latitude.v1.SetHomeRequest
-	(*SetHomeReply)(nil),            // 84: latitude.v1.SetHomeReply
-	(*ListHomesRequest)(nil),        // 85: latitude.v1.ListHomesRequest
-	(*ListHomesReply)(nil),          // 86: latitude.v1.ListHomesReply
-	(*HomeStatus)(nil),              // 87: latitude.v1.HomeStatus
-	(*AuditRequest)(nil),            // 88: latitude.v1.AuditRequest
-	(*AuditReply)(nil),              // 89: latitude.v1.AuditReply
-	(*ReplicaAudit)(nil),            // 90: latitude.v1.ReplicaAudit
-	(*User)(nil),                    // 91: latitude.v1.User
-	(*RoleGrant)(nil),               // 92: latitude.v1.RoleGrant
-	(*SetUserRequest)(nil),          // 93: latitude.v1.SetUserRequest
-	(*SetUserReply)(nil),            // 94: latitude.v1.SetUserReply
-	(*SetRoleRequest)(nil),          // 95: latitude.v1.SetRoleRequest
-	(*SetRoleReply)(nil),            // 96: latitude.v1.SetRoleReply
-	(*ListUsersRequest)(nil),        // 97: latitude.v1.ListUsersRequest
-	(*ListUsersReply)(nil),          // 98: latitude.v1.ListUsersReply
-	(*ExportKeyspacesRequest)(nil),  // 99: latitude.v1.ExportKeyspacesRequest
-	(*ExportKeyspacesReply)(nil),    // 100: latitude.v1.ExportKeyspacesReply
-	(*ExportedKeyspace)(nil),        // 101: latitude.v1.ExportedKeyspace
-	(*ExportUsersRequest)(nil),      // 102: latitude.v1.ExportUsersRequest
-	(*Accounts)(nil),                // 103: latitude.v1.Accounts
-	(*Account)(nil),                 // 104: latitude.v1.Account
-	(*ImportUsersReply)(nil),        // 105: latitude.v1.ImportUsersReply
-	(*SurveyStoreRequest)(nil),      // 106: latitude.v1.SurveyStoreRequest
-	(*SurveyStoreReply)(nil),        // 107: latitude.v1.SurveyStoreReply
-	(*ApplyRecoveryRequest)(nil),    // 108: latitude.v1.ApplyRecoveryRequest
-	(*ApplyRecoveryReply)(nil),      // 109: latitude.v1.ApplyRecoveryReply
-	(*ListTransactionsRequest)(nil), // 110: latitude.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),   // 111: latitude.v1.ListTransactionsReply
-	(*OpenTransaction)(nil),         // 112: latitude.v1.OpenTransaction
-	(*TransactionKey)(nil),          // 113: latitude.v1.TransactionKey
-	(*AwaitedRange)(nil),            // 114: latitude.v1.AwaitedRange
-	(*StoppedFold)(nil),             // 115: latitude.v1.StoppedFold
-	(*ListEventsRequest)(nil),       // 116: latitude.v1.ListEventsRequest
-	(*ListEventsReply)(nil),         // 117: latitude.v1.ListEventsReply
-	(*ClusterEvent)(nil),            // 118: latitude.v1.ClusterEvent
-	(*MissingNode)(nil),             // 119: latitude.v1.MissingNode
-	(*HistoryRequest)(nil),          // 120: latitude.v1.HistoryRequest
-	(*HistoryReply)(nil),            // 121: latitude.v1.HistoryReply
-	(*HistorySample)(nil),           // 122: latitude.v1.HistorySample
-	(*ErrorCount)(nil),              // 123: latitude.v1.ErrorCount
-	(*DiagnoseRequest)(nil),         // 124: latitude.v1.DiagnoseRequest
-	(*DiagnoseReply)(nil),           // 125: latitude.v1.DiagnoseReply
-	(*ConfigureRequest)(nil),        // 126: latitude.v1.ConfigureRequest
-	(*ConfigureReply)(nil),          // 127: latitude.v1.ConfigureReply
-	(*NodeSettings)(nil),            // 128: latitude.v1.NodeSettings
-	(*RuntimeSettings)(nil),         // 129: latitude.v1.RuntimeSettings
-	(*RecordBackupRequest)(nil),     // 130: latitude.v1.RecordBackupRequest
-	(*RecordBackupReply)(nil),       // 131: latitude.v1.RecordBackupReply
-	(*ForgetBackupRequest)(nil),     // 132: latitude.v1.ForgetBackupRequest
-	(*ForgetBackupReply)(nil),       // 133: latitude.v1.ForgetBackupReply
-	(*BackupStatus)(nil),            // 134: latitude.v1.BackupStatus
-	(*ConsumerLag)(nil),             // 135: latitude.v1.ConsumerLag
-	(Level)(0),                      // 136: latitude.v1.Level
-	(Role)(0),                       // 137: latitude.v1.Role
-	(*Rate)(nil),                    // 138: latitude.v1.Rate
+	(*LinkStatus)(nil),              // 14: latitude.v1.LinkStatus
+	(*SnapshotStatus)(nil),          // 15: latitude.v1.SnapshotStatus
+	(*Shedding)(nil),                // 16: latitude.v1.Shedding
+	(*NeededNode)(nil),              // 17: latitude.v1.NeededNode
+	(*ListNodesRequest)(nil),        // 18: latitude.v1.ListNodesRequest
+	(*ListNodesReply)(nil),          // 19: latitude.v1.ListNodesReply
+	(*NodeStatus)(nil),              // 20: latitude.v1.NodeStatus
+	(*ListRangesRequest)(nil),       // 21: latitude.v1.ListRangesRequest
+	(*ListRangesReply)(nil),         // 22: latitude.v1.ListRangesReply
+	(*ListDeltasRequest)(nil),       // 23: latitude.v1.ListDeltasRequest
+	(*ListDeltasReply)(nil),         // 24: latitude.v1.ListDeltasReply
+	(*UnfoldedDeltas)(nil),          // 25: latitude.v1.UnfoldedDeltas
+	(*ListOriginsRequest)(nil),      // 26: latitude.v1.ListOriginsRequest
+	(*ListOriginsReply)(nil),        // 27: latitude.v1.ListOriginsReply
+	(*OriginStatus)(nil),            // 28: latitude.v1.OriginStatus
+	(*SetOriginRequest)(nil),        // 29: latitude.v1.SetOriginRequest
+	(*SetOriginReply)(nil),          // 30: latitude.v1.SetOriginReply
+	(*RangeStatus)(nil),             // 31: latitude.v1.RangeStatus
+	(*ReplicaStatus)(nil),           // 32: latitude.v1.ReplicaStatus
+	(*RegionReplicas)(nil),          // 33: latitude.v1.RegionReplicas
+	(*CreateKeyspaceRequest)(nil),   // 34: latitude.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceReply)(nil),     // 35: latitude.v1.CreateKeyspaceReply
+	(*ListKeyspacesRequest)(nil),    // 36: latitude.v1.ListKeyspacesRequest
+	(*ListKeyspacesReply)(nil),      // 37: latitude.v1.ListKeyspacesReply
+	(*KeyspaceStatus)(nil),          // 38: latitude.v1.KeyspaceStatus
+	(*DropKeyspaceRequest)(nil),     // 39: latitude.v1.DropKeyspaceRequest
+	(*DropKeyspaceReply)(nil),       // 40: latitude.v1.DropKeyspaceReply
+	(*TransferLeaderRequest)(nil),   // 41: latitude.v1.TransferLeaderRequest
+	(*TransferLeaderReply)(nil),     // 42: latitude.v1.TransferLeaderReply
+	(*MoveReplicaRequest)(nil),      // 43: latitude.v1.MoveReplicaRequest
+	(*MoveReplicaReply)(nil),        // 44: latitude.v1.MoveReplicaReply
+	(*ListMovesRequest)(nil),        // 45: latitude.v1.ListMovesRequest
+	(*ListMovesReply)(nil),          // 46: latitude.v1.ListMovesReply
+	(*MoveStatus)(nil),              // 47: latitude.v1.MoveStatus
+	(*CancelMoveRequest)(nil),       // 48: latitude.v1.CancelMoveRequest
+	(*CancelMoveReply)(nil),         // 49: latitude.v1.CancelMoveReply
+	(*SplitRangeRequest)(nil),       // 50: latitude.v1.SplitRangeRequest
+	(*SplitRangeReply)(nil),         // 51: latitude.v1.SplitRangeReply
+	(*PlanRequest)(nil),             // 52: latitude.v1.PlanRequest
+	(*PlanReply)(nil),               // 53: latitude.v1.PlanReply
+	(*NewNode)(nil),                 // 54: latitude.v1.NewNode
+	(*PlannedMove)(nil),             // 55: latitude.v1.PlannedMove
+	(*BlockedMove)(nil),             // 56: latitude.v1.BlockedMove
+	(*LoadRequest)(nil),             // 57: latitude.v1.LoadRequest
+	(*LoadReply)(nil),               // 58: latitude.v1.LoadReply
+	(*KeyspaceLoad)(nil),            // 59: latitude.v1.KeyspaceLoad
+	(*RoundTrip)(nil),               // 60: latitude.v1.RoundTrip
+	(*Rates)(nil),                   // 61: latitude.v1.Rates
+	(*NodeLoad)(nil),                // 62: latitude.v1.NodeLoad
+	(*Latencies)(nil),               // 63: latitude.v1.Latencies
+	(*RegionLoad)(nil),              // 64: latitude.v1.RegionLoad
+	(*RangeLoad)(nil),               // 65: latitude.v1.RangeLoad
+	(*HotKey)(nil),                  // 66: latitude.v1.HotKey
+	(*FinishUpgradeRequest)(nil),    // 67: latitude.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),      // 68: latitude.v1.FinishUpgradeReply
+	(*ExplainRangeRequest)(nil),     // 69: latitude.v1.ExplainRangeRequest
+	(*ExplainRangeReply)(nil),       // 70: latitude.v1.ExplainRangeReply
+	(*ReplicaPlace)(nil),            // 71: latitude.v1.ReplicaPlace
+	(*ExplainKeyRequest)(nil),       // 72: latitude.v1.ExplainKeyRequest
+	(*ExplainKeyReply)(nil),         // 73: latitude.v1.ExplainKeyReply
+	(*LevelPrediction)(nil),         // 74: latitude.v1.LevelPrediction
+	(*RegionPrediction)(nil),        // 75: latitude.v1.RegionPrediction
+	(*SetRebalancerRequest)(nil),    // 76: latitude.v1.SetRebalancerRequest
+	(*SetRebalancerReply)(nil),      // 77: latitude.v1.SetRebalancerReply
+	(*SetNodeRequest)(nil),          // 78: latitude.v1.SetNodeRequest
+	(*SetNodeReply)(nil),            // 79: latitude.v1.SetNodeReply
+	(*AlterKeyspaceRequest)(nil),    // 80: latitude.v1.AlterKeyspaceRequest
+	(*Placement)(nil),               // 81: latitude.v1.Placement
+	(*AlterKeyspaceReply)(nil),      // 82: latitude.v1.AlterKeyspaceReply
+	(*Home)(nil),                    // 83: latitude.v1.Home
+	(*SetHomeRequest)(nil),          // 84: latitude.v1.SetHomeRequest
+	(*SetHomeReply)(nil),            // 85: latitude.v1.SetHomeReply
+	(*ListHomesRequest)(nil),        // 86: latitude.v1.ListHomesRequest
+	(*ListHomesReply)(nil),          // 87: latitude.v1.ListHomesReply
+	(*HomeStatus)(nil),              // 88: latitude.v1.HomeStatus
+	(*AuditRequest)(nil),            // 89: latitude.v1.AuditRequest
+	(*AuditReply)(nil),              // 90: latitude.v1.AuditReply
+	(*ReplicaAudit)(nil),            // 91: latitude.v1.ReplicaAudit
+	(*User)(nil),                    // 92: latitude.v1.User
+	(*RoleGrant)(nil),               // 93: latitude.v1.RoleGrant
+	(*SetUserRequest)(nil),          // 94: latitude.v1.SetUserRequest
+	(*SetUserReply)(nil),            // 95: latitude.v1.SetUserReply
+	(*SetRoleRequest)(nil),          // 96: latitude.v1.SetRoleRequest
+	(*SetRoleReply)(nil),            // 97: latitude.v1.SetRoleReply
+	(*ListUsersRequest)(nil),        // 98: latitude.v1.ListUsersRequest
+	(*ListUsersReply)(nil),          // 99: latitude.v1.ListUsersReply
+	(*ExportKeyspacesRequest)(nil),  // 100: latitude.v1.ExportKeyspacesRequest
+	(*ExportKeyspacesReply)(nil),    // 101: latitude.v1.ExportKeyspacesReply
+	(*ExportedKeyspace)(nil),        // 102: latitude.v1.ExportedKeyspace
+	(*ExportUsersRequest)(nil),      // 103: latitude.v1.ExportUsersRequest
+	(*Accounts)(nil),                // 104: latitude.v1.Accounts
+	(*Account)(nil),                 // 105: latitude.v1.Account
+	(*ImportUsersReply)(nil),        // 106: latitude.v1.ImportUsersReply
+	(*SurveyStoreRequest)(nil),      // 107: latitude.v1.SurveyStoreRequest
+	(*SurveyStoreReply)(nil),        // 108: latitude.v1.SurveyStoreReply
+	(*ApplyRecoveryRequest)(nil),    // 109: latitude.v1.ApplyRecoveryRequest
+	(*ApplyRecoveryReply)(nil),      // 110: latitude.v1.ApplyRecoveryReply
+	(*ListTransactionsRequest)(nil), // 111: latitude.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),   // 112: latitude.v1.ListTransactionsReply
+	(*OpenTransaction)(nil),         // 113: latitude.v1.OpenTransaction
+	(*TransactionKey)(nil),          // 114: latitude.v1.TransactionKey
+	(*AwaitedRange)(nil),            // 115: latitude.v1.AwaitedRange
+	(*StoppedFold)(nil),             // 116: latitude.v1.StoppedFold
+	(*ListEventsRequest)(nil),       // 117: latitude.v1.ListEventsRequest
+	(*ListEventsReply)(nil),         // 118: latitude.v1.ListEventsReply
+	(*ClusterEvent)(nil),            // 119: latitude.v1.ClusterEvent
+	(*MissingNode)(nil),             // 120: latitude.v1.MissingNode
+	(*HistoryRequest)(nil),          // 121: latitude.v1.HistoryRequest
+	(*HistoryReply)(nil),            // 122: latitude.v1.HistoryReply
+	(*HistorySample)(nil),           // 123: latitude.v1.HistorySample
+	(*ErrorCount)(nil),              // 124: latitude.v1.ErrorCount
+	(*DiagnoseRequest)(nil),         // 125: latitude.v1.DiagnoseRequest
+	(*DiagnoseReply)(nil),           // 126: latitude.v1.DiagnoseReply
+	(*ConfigureRequest)(nil),        // 127: latitude.v1.ConfigureRequest
+	(*ConfigureReply)(nil),          // 128: latitude.v1.ConfigureReply
+	(*NodeSettings)(nil),            // 129: latitude.v1.NodeSettings
+	(*RuntimeSettings)(nil),         // 130: latitude.v1.RuntimeSettings
+	(*RecordBackupRequest)(nil),     // 131: latitude.v1.RecordBackupRequest
+	(*RecordBackupReply)(nil),       // 132: latitude.v1.RecordBackupReply
+	(*ForgetBackupRequest)(nil),     // 133: latitude.v1.ForgetBackupRequest
+	(*ForgetBackupReply)(nil),       // 134: latitude.v1.ForgetBackupReply
+	(*BackupStatus)(nil),            // 135: latitude.v1.BackupStatus
+	(*ConsumerLag)(nil),             // 136: latitude.v1.ConsumerLag
+	(Level)(0),                      // 137: latitude.v1.Level
+	(Role)(0),                       // 138: latitude.v1.Role
+	(*Rate)(nil),                    // 139: latitude.v1.Rate
 }
 var file_latitude_v1_admin_proto_depIdxs = []int32{
-	19,  // 0: latitude.v1.InitReply.nodes:type_name -> latitude.v1.NodeStatus
-	19,  // 1: latitude.v1.StatusReply.nodes:type_name -> latitude.v1.NodeStatus
+	20,  // 0: latitude.v1.InitReply.nodes:type_name -> latitude.v1.NodeStatus
+	20,  // 1: latitude.v1.StatusReply.nodes:type_name -> latitude.v1.NodeStatus
 	13,  // 2: latitude.v1.StatusReply.health:type_name -> latitude.v1.ClusterHealth
-	134, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
-	135, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
-	16,  // 5: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
-	15,  // 6: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
-	14,  // 7: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
-	19,  // 8: latitude.v1.ListNodesReply.nodes:type_name -> latitude.v1.NodeStatus
-	0,   // 9: latitude.v1.NodeStatus.state:type_name -> latitude.v1.NodeState
-	30,  // 10: latitude.v1.ListRangesReply.ranges:type_name -> latitude.v1.RangeStatus
-	24,  // 11: latitude.v1.ListDeltasReply.deltas:type_name -> latitude.v1.UnfoldedDeltas
-	23,  // 12: latitude.v1.ListDeltasReply.others:type_name -> latitude.v1.ListDeltasReply
-	1,   // 13: latitude.v1.UnfoldedDeltas.held_back:type_name -> latitude.v1.HeldBack
-	27,  // 14: latitude.v1.ListOriginsReply.origins:type_name -> latitude.v1.OriginStatus
-	2,   // 15: latitude.v1.OriginStatus.state:type_name -> latitude.v1.OriginState
-	2,   // 16: latitude.v1.SetOriginRequest.wanted:type_name -> latitude.v1.OriginState
-	27,  // 17: latitude.v1.SetOriginReply.origin:type_name -> latitude.v1.OriginStatus
-	31,  // 18: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
-	3,   // 19: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
-	32,  // 20: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
-	136, // 21: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
-	32,  // 22: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
-	82,  // 23: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
-	37,  // 24: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
-	37,  // 25: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
-	3,   // 26: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
-	32,  // 27: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
-	136, // 28: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
-	32,  // 29: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
-	46,  // 30: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
-	4,   // 31: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
-	32,  // 32: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
-	54,  // 33: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
-	55,  // 34: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
-	53,  // 35: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
-	61,  // 36: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
-	63,  // 37: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
-	64,  // 38: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
-	65,  // 39: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
-	59,  // 40: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
-	58,  // 41: latitude.v1.LoadReply.keyspaces:type_name -> latitude.v1.KeyspaceLoad
-	60,  // 42: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
-	60,  // 43: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
-	62,  // 44: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
-	136, // 45: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
-	60,  // 46: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
-	63,  // 47: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
-	5,   // 48: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
-	64,  // 49: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
-	70,  // 50: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	80,  // 51: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
-	80,  // 52: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
-	70,  // 53: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	73,  // 54: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
-	59,  // 55: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
-	136, // 56: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
-	74,  // 57: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
-	0,   // 58: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
-	19,  // 59: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
-	80,  // 60: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
-	80,  // 61: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
-	136, // 62: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
-	32,  // 63: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
-	37,  // 64: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
-	6,   // 65: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
-	82,  // 66: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
-	87,  // 67: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
-	82,  // 68: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
-	90,  // 69: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
-	7,   // 70: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
-	137, // 71: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
-	138, // 72: latitude.v1.User.operations:type_name -> latitude.v1.Rate
-	138, // 73: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
-	136, // 74: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
-	8,   // 75: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
-	138, // 76: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
-	138, // 77: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
-	91,  // 78: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
-	92,  // 79: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
-	91,  // 80: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
-	92,  // 81: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
-	33,  // 82: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
-	101, // 83: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
-	33,  // 84: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
-	92,  // 85: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
-	104, // 86: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
-	91,  // 87: latitude.v1.Account.user:type_name -> latitude.v1.User
-	112, // 88: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
-	113, // 89: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
-	114, // 90: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
-	115, // 91: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
-	118, // 92: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
-	119, // 93: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
-	122, // 94: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
-	119, // 95: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
-	62,  // 96: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
-	123, // 97: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
-	12,  // 98: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
-	129, // 99: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
-	129, // 100: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
-	128, // 101: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
-	119, // 102: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
-	129, // 103: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
-	9,   // 104: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
-	11,  // 105: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
-	17,  // 106: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
-	20,  // 107: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
-	22,  // 108: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
-	110, // 109: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
-	25,  // 110: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
-	28,  // 111: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
-	33,  // 112: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
-	35,  // 113: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
-	38,  // 114: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
-	40,  // 115: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
-	42,  // 116: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
-	44,  // 117: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
-	47,  // 118: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
-	49,  // 119: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
-	51,  // 120: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
-	56,  // 121: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
-	68,  // 122: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
-	71,  // 123: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
-	75,  // 124: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
-	66,  // 125: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
-	77,  // 126: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
-	79,  // 127: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
-	83,  // 128: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
-	85,  // 129: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
-	93,  // 130: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
-	95,  // 131: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
-	97,  // 132: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
-	99,  // 133: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
-	130, // 134: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
-	132, // 135: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
-	102, // 136: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
-	103, // 137: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
-	88,  // 138: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
-	116, // 139: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
-	120, // 140: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
-	124, // 141: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
-	126, // 142: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
-	106, // 143: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
-	108, // 144: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
-	10,  // 145: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
-	12,  // 146: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
-	18,  // 147: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
-	21,  // 148: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
-	23,  // 149: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
-	111, // 150: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
-	26,  // 151: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
-	29,  // 152: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
-	34,  // 153: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
-	36,  // 154: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
-	39,  // 155: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
-	41,  // 156: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
-	43,  // 157: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
-	45,  // 158: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
-	48,  // 159: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
-	50,  // 160: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
-	52,  // 161: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
-	57,  // 162: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
-	69,  // 163: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
-	72,  // 164: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
-	76,  // 165: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
-	67,  // 166: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
-	78,  // 167: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
-	81,  // 168: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
-	84,  // 169: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
-	86,  // 170: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
-	94,  // 171: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
-	96,  // 172: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
-	98,  // 173: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
-	100, // 174: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
-	131, // 175: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
-	133, // 176: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
-	103, // 177: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
-	105, // 178: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
-	89,  // 179: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
-	117, // 180: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
-	121, // 181: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
-	125, // 182: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
-	127, // 183: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
-	107, // 184: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
-	109, // 185: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
-	145, // [145:186] is the sub-list for method output_type
-	104, // [104:145] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	135, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
+	136, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
+	17,  // 5: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
+	16,  // 6: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
+	15,  // 7: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
+	14,  // 8: latitude.v1.ClusterHealth.links:type_name -> latitude.v1.LinkStatus
+	20,  // 9: latitude.v1.ListNodesReply.nodes:type_name -> latitude.v1.NodeStatus
+	0,   // 10: latitude.v1.NodeStatus.state:type_name -> latitude.v1.NodeState
+	31,  // 11: latitude.v1.ListRangesReply.ranges:type_name -> latitude.v1.RangeStatus
+	25,  // 12: latitude.v1.ListDeltasReply.deltas:type_name -> latitude.v1.UnfoldedDeltas
+	24,  // 13: latitude.v1.ListDeltasReply.others:type_name -> latitude.v1.ListDeltasReply
+	1,   // 14: latitude.v1.UnfoldedDeltas.held_back:type_name -> latitude.v1.HeldBack
+	28,  // 15: latitude.v1.ListOriginsReply.origins:type_name -> latitude.v1.OriginStatus
+	2,   // 16: latitude.v1.OriginStatus.state:type_name -> latitude.v1.OriginState
+	2,   // 17: latitude.v1.SetOriginRequest.wanted:type_name -> latitude.v1.OriginState
+	28,  // 18: latitude.v1.SetOriginReply.origin:type_name -> latitude.v1.OriginStatus
+	32,  // 19: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
+	3,   // 20: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
+	33,  // 21: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
+	137, // 22: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	33,  // 23: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
+	83,  // 24: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
+	38,  // 25: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
+	38,  // 26: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
+	3,   // 27: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
+	33,  // 28: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
+	137, // 29: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
+	33,  // 30: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
+	47,  // 31: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
+	4,   // 32: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
+	33,  // 33: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
+	55,  // 34: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
+	56,  // 35: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
+	54,  // 36: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
+	62,  // 37: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
+	64,  // 38: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
+	65,  // 39: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
+	66,  // 40: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
+	60,  // 41: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
+	59,  // 42: latitude.v1.LoadReply.keyspaces:type_name -> latitude.v1.KeyspaceLoad
+	61,  // 43: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
+	61,  // 44: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
+	63,  // 45: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
+	137, // 46: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
+	61,  // 47: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
+	64,  // 48: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
+	5,   // 49: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
+	65,  // 50: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
+	71,  // 51: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	81,  // 52: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
+	81,  // 53: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
+	71,  // 54: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	74,  // 55: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
+	60,  // 56: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
+	137, // 57: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
+	75,  // 58: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
+	0,   // 59: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
+	20,  // 60: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
+	81,  // 61: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
+	81,  // 62: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
+	137, // 63: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	33,  // 64: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
+	38,  // 65: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
+	6,   // 66: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
+	83,  // 67: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
+	88,  // 68: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
+	83,  // 69: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
+	91,  // 70: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
+	7,   // 71: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
+	138, // 72: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
+	139, // 73: latitude.v1.User.operations:type_name -> latitude.v1.Rate
+	139, // 74: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
+	137, // 75: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
+	8,   // 76: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
+	139, // 77: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
+	139, // 78: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
+	92,  // 79: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
+	93,  // 80: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
+	92,  // 81: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
+	93,  // 82: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
+	34,  // 83: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
+	102, // 84: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
+	34,  // 85: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
+	93,  // 86: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
+	105, // 87: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
+	92,  // 88: latitude.v1.Account.user:type_name -> latitude.v1.User
+	113, // 89: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
+	114, // 90: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
+	115, // 91: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
+	116, // 92: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
+	119, // 93: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
+	120, // 94: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
+	123, // 95: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
+	120, // 96: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
+	63,  // 97: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
+	124, // 98: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
+	12,  // 99: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
+	130, // 100: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
+	130, // 101: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
+	129, // 102: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
+	120, // 103: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
+	130, // 104: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
+	9,   // 105: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
+	11,  // 106: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
+	18,  // 107: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
+	21,  // 108: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
+	23,  // 109: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
+	111, // 110: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
+	26,  // 111: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
+	29,  // 112: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
+	34,  // 113: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
+	36,  // 114: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
+	39,  // 115: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
+	41,  // 116: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
+	43,  // 117: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
+	45,  // 118: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
+	48,  // 119: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
+	50,  // 120: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
+	52,  // 121: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
+	57,  // 122: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
+	69,  // 123: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
+	72,  // 124: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
+	76,  // 125: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
+	67,  // 126: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
+	78,  // 127: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
+	80,  // 128: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
+	84,  // 129: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
+	86,  // 130: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
+	94,  // 131: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
+	96,  // 132: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
+	98,  // 133: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
+	100, // 134: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
+	131, // 135: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
+	133, // 136: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
+	103, // 137: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
+	104, // 138: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
+	89,  // 139: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
+	117, // 140: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
+	121, // 141: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
+	125, // 142: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
+	127, // 143: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
+	107, // 144: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
+	109, // 145: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
+	10,  // 146: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
+	12,  // 147: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
+	19,  // 148: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
+	22,  // 149: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
+	24,  // 150: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
+	112, // 151: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
+	27,  // 152: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
+	30,  // 153: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
+	35,  // 154: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
+	37,  // 155: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
+	40,  // 156: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
+	42,  // 157: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
+	44,  // 158: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
+	46,  // 159: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
+	49,  // 160: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
+	51,  // 161: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
+	53,  // 162: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
+	58,  // 163: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
+	70,  // 164: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
+	73,  // 165: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
+	77,  // 166: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
+	68,  // 167: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
+	79,  // 168: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
+	82,  // 169: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
+	85,  // 170: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
+	87,  // 171: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
+	95,  // 172: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
+	97,  // 173: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
+	99,  // 174: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
+	101, // 175: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
+	132, // 176: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
+	134, // 177: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
+	104, // 178: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
+	106, // 179: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
+	90,  // 180: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
+	118, // 181: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
+	122, // 182: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
+	126, // 183: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
+	128, // 184: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
+	108, // 185: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
+	110, // 186: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
+	146, // [146:187] is the sub-list for method output_type
+	105, // [105:146] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_admin_proto_init() }
@@ -10108,26 +10232,27 @@ func file_latitude_v1_admin_proto_init() {
 	file_latitude_v1_types_proto_init()
 	file_latitude_v1_admin_proto_msgTypes[4].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[5].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[18].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[6].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[19].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[25].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[29].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[56].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[62].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[65].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[70].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[81].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[84].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[104].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[120].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[57].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[63].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[66].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[71].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[82].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[85].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[105].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[121].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_admin_proto_rawDesc), len(file_latitude_v1_admin_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   127,
+			NumMessages:   128,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -9,6 +9,7 @@
 
 mod advice;
 mod directories;
+mod links;
 mod report;
 mod rule;
 pub(crate) mod shared;
@@ -224,6 +225,11 @@ pub(crate) fn store_copies(replicas: &Replicas, control: Option<&Control>) -> Ve
         }
     }
     warnings
+}
+
+/// A warning if another node last reported a different `--detours`.
+pub(crate) fn unequal_detours(control: &Control) -> Option<String> {
+    links::unequal_setting(control.host.config.detours.name(), &control.health_cache.polled.lock())
 }
 
 /// The replicas that their nodes last reported as quarantined.

@@ -189,9 +189,10 @@ class ClusterEvent(_message.Message):
     def __init__(self, node: _Optional[int] = ..., unix_ms: _Optional[int] = ..., kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class ClusterHealth(_message.Message):
-    __slots__ = ["advice", "healthy", "needed", "nodes", "problems", "ranges", "shedding", "silent_nodes", "snapshots", "under_replicated", "unstable", "without_leader", "without_quorum"]
+    __slots__ = ["advice", "healthy", "links", "needed", "nodes", "problems", "ranges", "shedding", "silent_nodes", "snapshots", "under_replicated", "unstable", "without_leader", "without_quorum"]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     HEALTHY_FIELD_NUMBER: _ClassVar[int]
+    LINKS_FIELD_NUMBER: _ClassVar[int]
     NEEDED_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
@@ -205,6 +206,7 @@ class ClusterHealth(_message.Message):
     WITHOUT_QUORUM_FIELD_NUMBER: _ClassVar[int]
     advice: _containers.RepeatedScalarFieldContainer[str]
     healthy: bool
+    links: _containers.RepeatedCompositeFieldContainer[LinkStatus]
     needed: _containers.RepeatedCompositeFieldContainer[NeededNode]
     nodes: int
     problems: _containers.RepeatedScalarFieldContainer[str]
@@ -216,7 +218,7 @@ class ClusterHealth(_message.Message):
     unstable: _containers.RepeatedScalarFieldContainer[int]
     without_leader: _containers.RepeatedScalarFieldContainer[int]
     without_quorum: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, nodes: _Optional[int] = ..., ranges: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[int]] = ..., under_replicated: _Optional[_Iterable[int]] = ..., without_quorum: _Optional[_Iterable[int]] = ..., healthy: bool = ..., problems: _Optional[_Iterable[str]] = ..., advice: _Optional[_Iterable[str]] = ..., without_leader: _Optional[_Iterable[int]] = ..., unstable: _Optional[_Iterable[int]] = ..., needed: _Optional[_Iterable[_Union[NeededNode, _Mapping]]] = ..., shedding: _Optional[_Iterable[_Union[Shedding, _Mapping]]] = ..., snapshots: _Optional[_Iterable[_Union[SnapshotStatus, _Mapping]]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[int] = ..., ranges: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[int]] = ..., under_replicated: _Optional[_Iterable[int]] = ..., without_quorum: _Optional[_Iterable[int]] = ..., healthy: bool = ..., problems: _Optional[_Iterable[str]] = ..., advice: _Optional[_Iterable[str]] = ..., without_leader: _Optional[_Iterable[int]] = ..., unstable: _Optional[_Iterable[int]] = ..., needed: _Optional[_Iterable[_Union[NeededNode, _Mapping]]] = ..., shedding: _Optional[_Iterable[_Union[Shedding, _Mapping]]] = ..., snapshots: _Optional[_Iterable[_Union[SnapshotStatus, _Mapping]]] = ..., links: _Optional[_Iterable[_Union[LinkStatus, _Mapping]]] = ...) -> None: ...
 
 class ConfigureReply(_message.Message):
     __slots__ = ["missing", "nodes"]
@@ -579,6 +581,24 @@ class LevelPrediction(_message.Message):
     writes_refused: bool
     writes_stopped_by: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, level: _Optional[_Union[_types_pb2.Level, str]] = ..., regions: _Optional[_Iterable[_Union[RegionPrediction, _Mapping]]] = ..., reads_stopped_by: _Optional[_Iterable[str]] = ..., writes_stopped_by: _Optional[_Iterable[str]] = ..., writes_refused: bool = ...) -> None: ...
+
+class LinkStatus(_message.Message):
+    __slots__ = ["broken", "description", "high_node", "low_node", "no_detour", "relays", "round_trip_us"]
+    BROKEN_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    HIGH_NODE_FIELD_NUMBER: _ClassVar[int]
+    LOW_NODE_FIELD_NUMBER: _ClassVar[int]
+    NO_DETOUR_FIELD_NUMBER: _ClassVar[int]
+    RELAYS_FIELD_NUMBER: _ClassVar[int]
+    ROUND_TRIP_US_FIELD_NUMBER: _ClassVar[int]
+    broken: bool
+    description: str
+    high_node: int
+    low_node: int
+    no_detour: str
+    relays: _containers.RepeatedScalarFieldContainer[int]
+    round_trip_us: int
+    def __init__(self, low_node: _Optional[int] = ..., high_node: _Optional[int] = ..., broken: bool = ..., relays: _Optional[_Iterable[int]] = ..., no_detour: _Optional[str] = ..., round_trip_us: _Optional[int] = ..., description: _Optional[str] = ...) -> None: ...
 
 class ListDeltasReply(_message.Message):
     __slots__ = ["clock", "deltas", "node", "others"]

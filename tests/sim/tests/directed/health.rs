@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use latitude_client::Reason;
 use latitude_client::wire::{ClusterHealth, CreateKeyspaceRequest, StatusReply};
+use latitude_node::Detours;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 
@@ -20,13 +21,18 @@ fn started(seed: u64) -> Cluster {
     cluster
 }
 
-/// The status at n1.
-fn status(cluster: &mut Cluster) -> StatusReply {
-    run_near(cluster, 1, |host| async move { Ok(host.client.status_of("node-1:7400").await?) })
+fn status_at(cluster: &mut Cluster, node: u32) -> StatusReply {
+    run_near(cluster, node, |host| async move {
+        Ok(host.client.status_of(&format!("node-{node}:7400")).await?)
+    })
+}
+
+fn health_at(cluster: &mut Cluster, node: u32) -> ClusterHealth {
+    status_at(cluster, node).health.context("the node is in no cluster").unwrap()
 }
 
 fn health(cluster: &mut Cluster) -> ClusterHealth {
-    status(cluster).health.context("n1 is in no cluster").unwrap()
+    health_at(cluster, 1)
 }
 
 fn needed(health: &ClusterHealth) -> Vec<u32> {
@@ -101,8 +107,9 @@ fn repeated_elections_are_not_healthy_until_they_have_ended_for_a_minute() {
 #[test]
 fn a_round_trip_above_the_setting_is_a_warning() {
     let mut cluster = started(304);
-    let warns =
-        |cluster: &mut Cluster| status(cluster).warnings.concat().contains("round trip to n3");
+    let warns = |cluster: &mut Cluster| {
+        status_at(cluster, 1).warnings.concat().contains("round trip to n3")
+    };
     assert!(!warns(&mut cluster));
     let one_way = cluster.layout().settings().heartbeat_interval / 2;
     cluster.set_latency(1, 3, (one_way, one_way));
@@ -111,7 +118,7 @@ fn a_round_trip_above_the_setting_is_a_warning() {
 }
 
 #[test]
-fn status_names_a_broken_link_between_two_other_nodes() {
+fn every_node_names_a_broken_link_and_why_it_has_no_detour() {
     let mut cluster = started(306);
     run_near(&mut cluster, 1, |host| async move {
         let request = CreateKeyspaceRequest { name: "t".into(), ranges: 3, ..Default::default() };
@@ -120,10 +127,53 @@ fn status_names_a_broken_link_between_two_other_nodes() {
     cluster.run_for(SECOND).unwrap();
     cluster.partition(2, 3);
     cluster.run_for(4 * SECOND).unwrap();
-    let found = health(&mut cluster);
-    assert_eq!(found.problems[0], "the link n2-n3 is broken");
-    assert!(!found.problems.concat().contains("behind"), "{found:?}");
+    for node in 1..=3 {
+        let found = health_at(&mut cluster, node);
+        assert_eq!(
+            found.problems[0], "the link n2-n3 is broken, and has no detour: --detours is off",
+            "at n{node}"
+        );
+        assert!(!found.problems.concat().contains("behind"), "{found:?}");
+    }
     cluster.heal();
     cluster.run_for(5 * SECOND).unwrap();
     assert_eq!(health(&mut cluster).problems, [""; 0]);
+}
+
+#[test]
+fn every_node_names_a_detour_which_is_a_problem_only_while_the_link_fails() {
+    let mut cluster = Cluster::new(Layout::small(307).with_detours(Detours::Any));
+    cluster.init().unwrap();
+    cluster.run_for(3 * SECOND).unwrap();
+    cluster.partition(1, 2);
+    cluster.run_for(5 * SECOND).unwrap();
+    for node in 1..=3 {
+        let found = health_at(&mut cluster, node);
+        assert_eq!(
+            found.problems,
+            ["the link n1-n2 is broken; n3 carries its traffic"],
+            "at n{node}"
+        );
+        assert_eq!(needed(&found), [3], "at n{node}");
+    }
+    cluster.heal();
+    cluster.run_for(6 * SECOND).unwrap();
+    let found = health(&mut cluster);
+    assert!(found.healthy() && found.needed.is_empty() && found.links.len() == 1, "{found:?}");
+}
+
+#[test]
+fn a_node_that_falls_silent_never_looks_like_a_broken_link() {
+    let mut cluster = started(308);
+    // The witness n2 gets a later reply than n1, as after a crash between two pings.
+    let interval = cluster.layout().settings().heartbeat_interval;
+    cluster.partition(1, 3);
+    cluster.run_for(interval * 3 / 4).unwrap();
+    cluster.partition(2, 3);
+    cluster.run_for(interval * 13 / 4).unwrap();
+    for _ in 0..16 {
+        let found = health(&mut cluster);
+        assert!(found.links.is_empty(), "{found:?}");
+        cluster.run_for(interval / 4).unwrap();
+    }
 }

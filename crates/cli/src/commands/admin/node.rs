@@ -28,7 +28,7 @@ pub(crate) enum NodeCommand {
     /// Check whether every range keeps its quorum if a node stops now
     ///
     /// Exits with 0 if every range with a voter on the node has a majority of live, caught-up and undamaged voters on
-    /// other nodes, and with 1 otherwise.
+    /// other nodes, and the node relays no broken link. Exits with 1 otherwise.
     CanStop {
         /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]
@@ -82,7 +82,10 @@ pub(super) async fn run(
     let admin = &client.admin();
     match command {
         NodeCommand::CanStop { node, wait } => can_stop(node, wait, client, output).await,
-        NodeCommand::Decommission { node, wait } => decommission(node, wait, admin, output).await,
+        NodeCommand::Decommission { node, wait } => {
+            warn_of_relay(node, admin, output).await?;
+            decommission(node, wait, admin, output).await
+        }
         NodeCommand::Recommission { node } => {
             let status = admin.set_node(node, NodeState::Up).await?;
             print(&status, &format!("{node} stays in the cluster."), output)?;
@@ -199,7 +202,7 @@ async fn can_stop(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let is_decided = |status: &StatusReply| {
-        status.health.as_ref().is_some_and(|health| needing(health, node).is_empty())
+        status.health.as_ref().is_some_and(|health| needing(health, node).is_none())
     };
     let status = poll(client, wait, is_decided, output).await?;
     let Some(health) = &status.health else {
@@ -220,14 +223,18 @@ async fn can_stop(
     match (output.format(), ranges) {
         (Format::Json, _) => output.json(&json!({
             "node": node.0,
-            "can_stop": ranges.is_empty(),
-            "ranges": ranges,
+            "can_stop": ranges.is_none(),
+            "ranges": ranges.unwrap_or_default(),
             "problems": health.problems,
         }))?,
-        (Format::Text, []) => {
+        (Format::Text, None) => {
             output.line(&format!("yes: no range loses its quorum if {node} stops"))?;
         }
-        (Format::Text, [first, ..]) => {
+        (Format::Text, Some([])) => {
+            let cause = health.problems.join("; ");
+            output.line(&format!("no: {node} is the relay of a broken link\ncause: {cause}"))?;
+        }
+        (Format::Text, Some(ranges @ [first, ..])) => {
             let (count, first) = (count(ranges.len() as u64, "range"), RangeId(*first));
             let cause = match health.problems.is_empty() {
                 true => "a range needs three voters to survive the loss of one".into(),
@@ -238,11 +245,30 @@ async fn can_stop(
             ))?;
         }
     }
-    Ok(if ranges.is_empty() { Exit::Success } else { Exit::No })
+    Ok(if ranges.is_none() { Exit::Success } else { Exit::No })
 }
 
-/// The ranges that need a node for their quorum.
-fn needing(health: &ClusterHealth, node: NodeId) -> &[u64] {
-    let needed = health.needed.iter().find(|needed| needed.node == node.0);
-    needed.map_or(&[], |needed| &needed.ranges)
+/// The ranges that need a node for their quorum, or `None` if it may stop. A relay can be needed without a range.
+fn needing(health: &ClusterHealth, node: NodeId) -> Option<&[u64]> {
+    let needed = health.needed.iter().find(|needed| needed.node == node.0)?;
+    Some(&needed.ranges)
+}
+
+/// A node relays nothing after it has left. Another relay may exist, so this only warns.
+async fn warn_of_relay(
+    node: NodeId,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let health = admin.status().await.ok().and_then(|status| status.health).unwrap_or_default();
+    if let Some(link) =
+        health.links.iter().find(|link| link.broken && link.relays.contains(&node.0))
+    {
+        output.note(&format!(
+            "{}. Once {node} has left, the link needs another relay: `latitude admin node recommission {node}` \
+             cancels the removal",
+            link.description
+        ))?;
+    }
+    Ok(())
 }

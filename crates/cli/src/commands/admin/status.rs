@@ -1,6 +1,7 @@
 //! `latitude admin status`: the health of the cluster, then the details of one node.
 
 mod lag;
+mod links;
 mod snapshots;
 
 use std::time::Duration;
@@ -229,6 +230,7 @@ fn status_text(status: &StatusReply) -> String {
         ("uptime", format!("{} s", status.uptime_ms / 1000)),
     ];
     let mut text = health(status) + "\n";
+    text.extend(status.health.iter().map(links::text));
     text.extend(status.health.iter().flat_map(|health| &health.shedding).map(shedding_line));
     text.extend(status.health.iter().map(|health| snapshots::text(&health.snapshots)));
     text += "\n";
@@ -283,6 +285,7 @@ pub fn status_json(status: &StatusReply) -> Json {
             "unstable": health.unstable,
             "problems": health.problems,
             "advice": health.advice,
+            "links": health.links.iter().map(links::to_json).collect::<Vec<_>>(),
             "snapshots": health.snapshots.iter().map(snapshots::to_json).collect::<Vec<_>>(),
             "shedding": health.shedding.iter().map(shedding_json).collect::<Vec<_>>(),
         })),

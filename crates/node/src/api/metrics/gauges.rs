@@ -71,6 +71,17 @@ const GAUGES: &[Reading] = &[
     ("under_replicated_ranges", "Ranges that lack live, caught-up and undamaged replicas", |at| {
         at.health.map_or(0, |health| health.under_replicated.len() as u64)
     }),
+    ("broken_links", "Broken links between running nodes of the cluster", |at| {
+        at.health.map_or(0, |health| health.links.iter().filter(|link| link.broken).count() as u64)
+    }),
+    (
+        "links_without_detour",
+        "Broken links on which one end does not reach the other at all",
+        |at| {
+            let links = at.health.iter().flat_map(|health| &health.links);
+            links.filter(|link| link.no_detour.is_some()).count() as u64
+        },
+    ),
     ("quarantined_replicas", "Replicas on this node that neither vote nor serve", |at| {
         let of_store = at.services.cluster.quarantine().is_some();
         let own = at.services.cluster.node().unwrap_or_default();

@@ -15,7 +15,7 @@ use crate::admin::{
 };
 use crate::auth::access_log;
 use crate::cluster::status::node_statuses;
-use crate::control::health::store_copies;
+use crate::control::health::{store_copies, unequal_detours};
 use crate::control::{bootstrap, upgrade};
 use crate::kv::quorum;
 
@@ -47,6 +47,7 @@ impl Admin for Services {
         let kv = control.map(|control| &*control.kv);
         let mut reply = admin::status::status(&self.auth, &self.replicas, kv, health);
         reply.warnings.extend(store_copies(&self.replicas, control));
+        reply.warnings.extend(control.and_then(unequal_detours));
         Ok(Response::new(reply))
     }
 

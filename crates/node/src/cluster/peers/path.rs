@@ -47,8 +47,8 @@ const USUAL_LANES: [Lane; 4] = [
 pub(crate) struct PathReport {
     pub(crate) peer: NodeId,
     pub(crate) relay: Option<NodeId>,
-    /// The direct path fails now. False while a detour only waits for its return.
-    pub(crate) is_direct_broken: bool,
+    /// The padded probes of the direct path fail. False while a detour only waits for its return.
+    pub(crate) do_probes_fail: bool,
     /// Set if the direct path is broken, and there is no relay.
     pub(crate) no_detour: Option<NoDetour>,
     pub(crate) round_trip: Option<Duration>,
@@ -99,7 +99,7 @@ impl Peers {
             PathReport {
                 peer,
                 relay: rule.relay(),
-                is_direct_broken: rule.do_probes_fail() || rule.no_detour().is_some(),
+                do_probes_fail: rule.do_probes_fail(),
                 no_detour: rule.no_detour(),
                 round_trip: state.round_trip,
             }

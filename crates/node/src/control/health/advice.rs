@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use latitude_placement::slowness::Slowness;
-use latitude_rpc::pb::v1::{ClusterHealth, NeededNode, Shedding};
-use latitude_types::RangeId;
+use latitude_rpc::pb::v1::{ClusterHealth, LinkStatus, NeededNode, Shedding};
+use latitude_types::{NodeId, RangeId};
 
 use super::rule::Findings;
 
@@ -35,6 +35,7 @@ pub(super) fn explain(findings: Findings) -> ClusterHealth {
         healthy: Some(problems.is_empty()),
         advice: advice(&findings),
         problems,
+        links: findings.links.statuses(),
         snapshots: findings.snapshots,
     }
 }
@@ -48,7 +49,6 @@ fn problems(found: &Findings) -> Vec<String> {
     let from_here = if found.reached_by.is_empty() { "" } else { " that this node reaches" };
     let problems = [
         phrase(&found.unreachable, "is unreachable", "are unreachable"),
-        phrase(&broken_links(found), "is broken", "are broken"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
@@ -70,17 +70,19 @@ fn problems(found: &Findings) -> Vec<String> {
         found.is_stale.then(|| "this node's list of ranges is out of date".into()),
     ];
     let slow = found.slow.iter().map(|(node, cause)| format!("{node} is slow: {cause}"));
-    slow.chain(problems.into_iter().flatten()).collect()
+    slow.chain(link_problems(found)).chain(problems.into_iter().flatten()).collect()
 }
 
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
 fn advice(found: &Findings) -> Vec<String> {
     let mut advice = advice_for_last_copies(found);
-    let (unreachable, has_quorums) = (names(&found.unreachable), found.without_quorum.is_empty());
+    let maybe_down: Vec<_> =
+        found.unreachable.iter().filter(|node| !found.links.is_cut_end(**node)).collect();
+    let (unreachable, has_quorums) = (names(&maybe_down), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
     // Beside a deleted store, an unreachable node may have the only intact one.
     match found.lost.first().filter(|_| found.to_export.is_empty()) {
-        _ if found.unreachable.is_empty() => {}
+        _ if maybe_down.is_empty() => {}
         Some(lost) if has_quorums => advice.push(format!(
             "Start or reconnect {unreachable}. If a store is lost, start a node with an empty one and run \
              `latitude admin node forget {lost}`."
@@ -91,18 +93,7 @@ fn advice(found: &Findings) -> Vec<String> {
              no strict requests and cannot be repaired. If such a node runs, read its /readyz."
         )),
     }
-    if let Some((silent, witness)) = found.reached_by.first_key_value() {
-        advice.push(format!(
-            "{witness} does not report {silent} as unreachable, so only a link may be broken: check the status \
-             at {witness} first."
-        ));
-    }
-    if !found.broken_links.is_empty() {
-        advice.push(format!(
-            "Check the routes, firewalls and advertised addresses of {}.",
-            names(&broken_links(found))
-        ));
-    }
+    advice.extend(advice_for_links(found));
     if !has_quorums {
         advice.push(
             "If most replicas of a range are lost for good, restart every surviving node with --recover and \
@@ -176,8 +167,45 @@ fn advice_for_last_copies(found: &Findings) -> Vec<String> {
     exports.chain(salvages).collect()
 }
 
-fn broken_links(found: &Findings) -> Vec<String> {
-    found.broken_links.iter().map(|(low, high)| format!("the link {low}-{high}")).collect()
+fn broken_links(found: &Findings) -> Vec<LinkStatus> {
+    found.links.statuses().into_iter().filter(|link| link.broken).collect()
+}
+
+fn link_problems(found: &Findings) -> Vec<String> {
+    let links = broken_links(found);
+    let total =
+        (links.len() > NAMED_MAX).then(|| format!("{} links are broken in all", links.len()));
+    links.into_iter().take(NAMED_MAX).map(|link| link.description).chain(total).collect()
+}
+
+fn advice_for_links(found: &Findings) -> Vec<String> {
+    let mut advice = Vec::new();
+    if let Some((silent, witness)) = found.reached_by.first_key_value() {
+        advice.push(match found.links.is_cut_end(*silent) {
+            true => format!("{witness} still reaches {silent}, so the status at {witness} is more complete."),
+            false => format!(
+                "{witness} does not report {silent} as unreachable, so only a link may be broken: check the status \
+                 at {witness} first."
+            ),
+        });
+    }
+    let name = |link: &LinkStatus| {
+        format!("the link {}-{}", NodeId(link.low_node), NodeId(link.high_node))
+    };
+    let links: Vec<_> = broken_links(found).iter().map(name).collect();
+    if !links.is_empty() {
+        advice.push(format!(
+            "Check the routes, firewalls and advertised addresses of {}.",
+            names(&links)
+        ));
+    }
+    if !found.relays.is_empty() {
+        advice.push(format!(
+            "Keep {} running until the repair.",
+            names(&Vec::from_iter(&found.relays))
+        ));
+    }
+    advice
 }
 
 /// Subjects and their predicate; `None` if there is no subject.
@@ -196,8 +224,6 @@ fn names(all: &[impl Display]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::NodeId;
-
     use super::*;
 
     #[test]

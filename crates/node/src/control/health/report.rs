@@ -2,11 +2,13 @@
 
 use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::peer::{
-    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, ReachedNodes,
-    RunningReplica,
+    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, PeerPath, ReachedNodes,
+    RunningReplica, peer_path,
 };
 use latitude_types::{RangeId, ReplicaId};
 
+use crate::cluster::Cluster;
+use crate::cluster::peers::{NoDetour, PathReport};
 use crate::host::Host;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
@@ -38,6 +40,8 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
     HealthReport {
         reached: Some(ReachedNodes { nodes: reached.map(|node| node.0).collect() }),
         unreachable: unreachable.map(|node| node.0).collect(),
+        detours: replicas.host.config.detours.name().to_owned(),
+        paths: if request.replicas { paths(cluster) } else { Vec::new() },
         store_damaged,
         awaited_ranges: replicas.awaited_ranges.lock().iter().map(|range| range.0).collect(),
         quarantine: replicas.cluster.quarantine().unwrap_or_default(),
@@ -53,6 +57,37 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         stalled_percent,
         directory_version: replicas.cluster.catalog.current().version(),
         replicas: running.iter().map(|handle| replica(&replicas.host, handle)).collect(),
+    }
+}
+
+/// The paths that use a relay or fail.
+fn paths(cluster: &Cluster) -> Vec<PeerPath> {
+    // The last replies of a dead node reach all peers within a ping interval and a round trip. That is less than half
+    // of the liveness timeout.
+    let long_silence = cluster.liveness_timeout() * 3 / 2;
+    let to_wire = |path: PathReport| PeerPath {
+        peer: path.peer.0,
+        relay: path.relay.map(|relay| relay.0),
+        probes_fail: path.do_probes_fail,
+        no_detour: no_detour(path.no_detour).into(),
+        round_trip_us: path.round_trip.unwrap_or_default().as_micros() as u64,
+        long_silent: cluster.time_since_reply(path.peer) > long_silence,
+    };
+    let paths = cluster.peers.path_reports().into_iter();
+    let is_faulty = |path: &PathReport| {
+        path.relay.is_some() || path.no_detour.is_some() || !cluster.is_live(path.peer)
+    };
+    paths.filter(is_faulty).map(to_wire).collect()
+}
+
+fn no_detour(reason: Option<NoDetour>) -> peer_path::NoDetour {
+    match reason {
+        None | Some(NoDetour::Searching) => peer_path::NoDetour::Searching,
+        Some(NoDetour::Off) => peer_path::NoDetour::Off,
+        Some(NoDetour::NoRelay) => peer_path::NoDetour::NoRelay,
+        Some(NoDetour::Forbidden) => peer_path::NoDetour::Forbidden,
+        Some(NoDetour::Unsupported) => peer_path::NoDetour::OldRelay,
+        Some(NoDetour::Full) => peer_path::NoDetour::Full,
     }
 }
 

@@ -13,6 +13,7 @@ use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica, ShedReque
 use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
+use super::links::Links;
 use crate::cluster::lost::reaches;
 use crate::control::last_copies::has_intact_quorum;
 
@@ -31,6 +32,8 @@ pub(super) struct Survey {
     directory_version: u64,
     /// The version of the directory that has had time to reach every node.
     required_version: u64,
+    /// The links in the first reports.
+    links: Links,
 }
 
 /// The problems of a cluster.
@@ -45,8 +48,9 @@ pub(super) struct Findings {
     pub(super) lost: Vec<NodeId>,
     /// For each unreachable node about which the reports disagree, a node that still reaches it.
     pub(super) reached_by: BTreeMap<NodeId, NodeId>,
-    /// Pairs of nodes that both replied, but of which one does not reach the other. The lower id is first.
-    pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
+    pub(super) links: Links,
+    /// The nodes that carry the traffic of broken links.
+    pub(super) relays: BTreeSet<NodeId>,
     /// Nodes whose whole store is quarantined, with the reason.
     pub(super) quarantined: Vec<(NodeId, String)>,
     /// Other nodes with quarantined replicas.
@@ -69,7 +73,7 @@ pub(super) struct Findings {
     pub(super) unstable: Vec<RangeId>,
     /// The ranges that stuck transactions wait for.
     pub(super) awaited: BTreeSet<RangeId>,
-    /// For each node, the ranges that are not known to keep a quorum without it.
+    /// For each node, the ranges that are not known to keep a quorum without it. A relay may have none.
     pub(super) needed: BTreeMap<NodeId, Vec<RangeId>>,
     /// It does not affect the verdict: a probe that fails under load would take capacity away.
     pub(super) shedding: Vec<(NodeId, ShedRequests)>,
@@ -78,7 +82,7 @@ pub(super) struct Findings {
 
 impl Survey {
     pub(super) fn new(reports: BTreeMap<NodeId, HealthReport>) -> Self {
-        let mut survey = Self::default();
+        let mut survey = Self { links: Links::find(&reports), ..Self::default() };
         survey.update(reports);
         let highest = |replicas: &BTreeMap<_, RunningReplica>| {
             replicas.values().map(|replica| replica.applied).max().unwrap_or(0)
@@ -144,13 +148,15 @@ impl Survey {
                 .collect(),
             quarantined: quarantined.map(|id| (id, self.nodes[&id].quarantine.clone())).collect(),
             damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
-            broken_links: self.broken_links(),
+            links: self.links.clone(),
+            relays: self.links.needed_relays(),
             disk_full: reporting(|report| report.disk_full),
             stopping: reporting(|report| report.stopping),
             clock_unsynced: reporting(|report| report.clock_unsynced),
             with_old_directory: self.with_old_directory(),
             ..Findings::default()
         };
+        findings.needed.extend(findings.relays.iter().map(|relay| (*relay, Vec::new())));
         for node in &findings.unreachable {
             findings.reached_by.extend(self.witness_of(*node).map(|witness| (*node, witness)));
             if !self.nodes.values().any(|report| reaches(report, *node)) {
@@ -215,8 +221,7 @@ impl Survey {
         let leaders =
             running.iter().filter_map(|(node, replica)| Some((*node, replica.leader.as_ref()?)));
         let (leader_node, leader) = leaders.max_by_key(|(_, leader)| leader.term).unzip();
-        let broken_links = &findings.broken_links;
-        let are_linked = |from: NodeId, to: NodeId| !broken_links.contains(&link(from, to));
+        let are_linked = |from: NodeId, to: NodeId| !self.links.is_broken(from, to);
         let voters = voters(range, leader);
         let is_majority = |count: usize| count * 2 > voters.len();
         let acknowledges = |node: &NodeId| leader.is_none_or(|of| !of.silent.contains(&node.0));
@@ -250,7 +255,8 @@ impl Survey {
                 members.filter(|node| leader_node.is_none_or(|leader| are_linked(leader, **node)));
             findings.lagging.extend(linked.filter(|node| !is_current(node)));
         }
-        for node in configurations.iter().flatten().collect::<BTreeSet<_>>() {
+        for node in configurations.iter().flatten().chain(&findings.relays).collect::<BTreeSet<_>>()
+        {
             let keeps_majority = |set: &BTreeSet<_>| {
                 let others: Vec<NodeId> =
                     set.iter().filter(is_good).filter(|other| *other != node).copied().collect();
@@ -275,22 +281,6 @@ impl Survey {
         let has_lost = |report: &HealthReport| report.unreachable.contains(&silent.0);
         let (witness, _) = self.nodes.iter().find(|(_, report)| reaches(report, silent))?;
         self.nodes.values().any(has_lost).then_some(*witness)
-    }
-
-    fn broken_links(&self) -> BTreeSet<(NodeId, NodeId)> {
-        // These faults also end a node's connections, and have their own findings.
-        let should_connect = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|report| {
-                report.quarantine.is_empty()
-                    && !report.stopping
-                    && !report.clock_unsynced
-                    && report.stalled_percent == 0
-            })
-        };
-        let reported = self.nodes.iter().flat_map(|(node, report)| {
-            report.unreachable.iter().map(move |peer| link(*node, NodeId(*peer)))
-        });
-        reported.filter(|(low, high)| should_connect(low) && should_connect(high)).collect()
     }
 
     /// The running replicas that the record names, by node. A replica that is being rebuilt is missing until that is
@@ -324,10 +314,6 @@ impl Survey {
                 && !(report.disk_full || report.stopping || report.clock_unsynced)
         })
     }
-}
-
-fn link(from: NodeId, to: NodeId) -> (NodeId, NodeId) {
-    (from.min(to), from.max(to))
 }
 
 /// The nodes that vote. During a move the leader knows them before the record does.

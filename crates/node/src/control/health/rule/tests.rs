@@ -1,11 +1,13 @@
 use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState, Placement};
 use latitude_range::ValueType;
-use latitude_rpc::pb::peer::{DamagedReplica, LoadAnswer};
+use latitude_rpc::pb::peer::peer_path::NoDetour;
+use latitude_rpc::pb::peer::{DamagedReplica, LoadAnswer, PeerPath};
 use latitude_rpc::pb::v1::ClusterHealth;
 use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
 
 use super::*;
 use crate::control::health::advice::explain;
+use crate::control::health::links::unequal_setting;
 use crate::control::health::report::from_load;
 
 type Reports = BTreeMap<NodeId, HealthReport>;
@@ -225,9 +227,113 @@ fn forgetting_a_node_is_advised_only_while_it_can_work() {
 
 #[test]
 fn a_broken_link_between_followers_makes_their_leader_needed() {
-    let found = health(3, &[1, 2, 3], |all| node(all, 3).unreachable.push(2));
-    assert_eq!(found.problems, ["the link n2-n3 is broken"]);
+    let found = health(3, &[1, 2, 3], |all| cut(node(all, 3), 2, NoDetour::Off));
+    assert_eq!(found.problems, ["the link n2-n3 is broken, and has no detour: --detours is off"]);
     assert_eq!(needed(&found), [1]);
+}
+
+fn cut(report: &mut HealthReport, peer: u32, reason: NoDetour) {
+    report.unreachable.push(peer);
+    report.paths.push(PeerPath {
+        peer,
+        no_detour: reason.into(),
+        long_silent: true,
+        ..PeerPath::default()
+    });
+}
+
+fn detour(report: &mut HealthReport, peer: u32, relay: u32, probes_fail: bool) {
+    report.paths.push(PeerPath { peer, relay: Some(relay), probes_fail, ..PeerPath::default() });
+}
+
+#[test]
+fn a_detour_is_a_problem_and_needs_its_relay_only_while_the_link_fails() {
+    let broken = health(4, &[1, 2, 3], |all| detour(node(all, 2), 1, 4, true));
+    assert_eq!(broken.problems, ["the link n1-n2 is broken; n4 carries its traffic"]);
+    assert_eq!(needed(&broken), [3, 4]);
+    assert!(broken.needed[1].ranges.is_empty());
+
+    let healed = health(4, &[1, 2, 3], |all| detour(node(all, 2), 1, 4, false));
+    assert!(healed.healthy() && healed.needed.is_empty() && healed.advice.is_empty(), "{healed:?}");
+    assert!(healed.links[0].description.starts_with("the link n1-n2 works again; n4 carries"));
+}
+
+#[test]
+fn a_link_that_carries_pings_is_broken_only_if_its_probes_fail() {
+    for probes_fail in [false, true] {
+        let path = PeerPath {
+            peer: 2,
+            probes_fail,
+            no_detour: NoDetour::Full.into(),
+            ..PeerPath::default()
+        };
+        let found = health(3, &[1, 2, 3], |all| node(all, 1).paths.push(path));
+        assert_eq!(found.healthy(), !probes_fail, "{found:?}");
+    }
+}
+
+#[test]
+fn a_quorum_across_a_detour_needs_a_relay_without_replicas() {
+    let found = health(4, &[1, 2, 3], |all| {
+        all.remove(&NodeId(3));
+        detour(node(all, 1), 2, 4, true);
+    });
+    assert!(
+        found.needed.iter().any(|needed| needed.node == 4 && needed.ranges == [1]),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn the_two_directions_of_a_link_are_one_problem() {
+    let with_way_back = |way_back: fn(&mut HealthReport)| {
+        let found = health(4, &[1, 2, 3], |all| {
+            detour(node(all, 1), 2, 3, true);
+            way_back(node(all, 2));
+        });
+        found.problems.concat()
+    };
+    assert_eq!(
+        with_way_back(|report| detour(report, 1, 4, false)),
+        "the link n1-n2 is broken; n3 and n4 carry its traffic"
+    );
+    assert_eq!(
+        with_way_back(|report| report.unreachable.push(1)),
+        "the link n1-n2 is broken; n3 carries its traffic in only one direction: an end runs an earlier release"
+    );
+}
+
+#[test]
+fn an_end_names_its_link_only_if_a_witness_outlasts_a_long_silence() {
+    for (long_silent, has_witness) in [(true, true), (true, false), (false, true)] {
+        let found = health(3, &[1, 2, 3], |all| {
+            all.remove(&NodeId(2));
+            cut(node(all, 1), 2, NoDetour::Full);
+            node(all, 1).paths[0].long_silent = long_silent;
+            node(all, 3).unreachable.extend((!has_witness).then_some(2));
+        });
+        let is_link = long_silent && has_witness;
+        assert_eq!(found.links.first().map(|link| link.no_detour()), is_link.then_some("full"));
+        assert_eq!(found.advice.concat().contains("Start"), !is_link, "{found:?}");
+    }
+}
+
+#[test]
+fn the_problems_name_five_links_and_begin_with_those_without_a_detour() {
+    let found = health(8, &[1, 2, 3, 4, 5], |all| {
+        (2..=6).for_each(|peer| detour(node(all, 1), peer, 8, true));
+        cut(node(all, 7), 1, NoDetour::Full);
+    });
+    assert!(found.problems[0].starts_with("the link n1-n7 is broken, and"), "{found:?}");
+    assert_eq!((&*found.problems[5], found.links.len()), ("6 links are broken in all", 6));
+}
+
+#[test]
+fn another_setting_for_detours_is_a_warning_but_an_earlier_release_is_not() {
+    let mut reports = reports(3, &[1, 2, 3]);
+    node(&mut reports, 2).detours = "any".into();
+    assert_eq!(unequal_setting("any", &reports), None);
+    assert!(unequal_setting("off", &reports).unwrap().contains("n2 with --detours any"));
 }
 
 #[test]
