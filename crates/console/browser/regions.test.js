@@ -89,14 +89,36 @@ test("the keyboard finds the range of a key, and the plan for a new node", async
   await shows(region("What would a new node get?"), /It would get \d+ replica/);
 });
 
-test("round trips form a matrix, and predict the latency of a key", async () => {
+test("round trips form a map and a matrix, and predict the latency of a key", async () => {
   page = await open(browser, eu);
   await shows(region("Round trips").getByRole("row"), /^eu\d+ ms–\d+ ms$/);
+  await shows(page.getByRole("img", { name: "Map of ap, eu, us, with 0 broken links" }), /(\d+ ms){3}$/);
   await page.goto(`${eu.url}#ranges?keyspace=shop&key=${encodeURIComponent("<b>kettle</b>")}`);
   await shows(row("Predicted latency", "strict"), /^strictap\d+ ms\d+ ms\d+ msunavailable$/);
   await shows(row("Predicted latency", "causal"), /^causalaplocallocallocalreads and writes$/);
   await shows(region("Predicted latency"), "Every level survives");
   assert.equal(await page.locator("main b").count(), 0);
+});
+
+test("the map draws a detour, a link without one, and the name of a region as text", async () => {
+  page = await open(browser, eu);
+  const drawn = await page.evaluate(async () => {
+    const { regionMap } = await import("./map.js");
+    const nodes = ["<b>eu</b>", "us", "ap", "ap"].map((name, index) => ({ node: index + 1, region: name, live: true }));
+    const links = [
+      { nodes: [1, 2], broken: true, relays: [3], round_trip_us: 370_000 },
+      { nodes: [2, 4], broken: true, relays: [], no_detour: "full" },
+      { nodes: [3, 4], broken: true, relays: [], no_detour: "forbidden" },
+    ];
+    const map = regionMap(nodes, links, () => 80_000);
+    const texts = (selector) => [...map.querySelectorAll(selector)].map((part) => part.textContent);
+    return { names: texts(".name"), labels: texts(".label"), detours: texts(".detour").length };
+  });
+  assert.deepEqual(drawn, {
+    names: ["<b>eu</b>", "ap", "us"],
+    labels: ["1 broken link", "80 ms", "brokenvia n3, 370 ms", "1 of 2 brokenno detour"],
+    detours: 1,
+  });
 });
 
 test("keys and values with markup stay text", async () => {
@@ -250,6 +272,7 @@ test("a killed node appears with the verdict of admin status, and blanks no view
   await shows(row("Nodes", us.address), "free");
   process.kill(us.pid, "SIGKILL");
   await shows(row("Nodes", us.address), /Unreachable for.*free/);
+  await shows(page.getByRole("img", { name: "with 0 broken links" }), "us: unreachable");
   await shows(region("Health"), new RegExp(`^Not healthy.*${us.name}`));
   await eventually("the console and the command name the same problems", async () => {
     const { stdout } = await cluster.run("admin status --output json").catch((error) => error);

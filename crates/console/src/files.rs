@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = embed![
     "keyspaces.js",
     "login.js",
     "main.js",
+    "map.js",
     "parts.js",
     "regions.js",
     "views/cluster.js",

@@ -3,7 +3,7 @@
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
 
-const SVG_TAGS = new Set(["svg", "path", "rect", "line", "text"]);
+const SVG_TAGS = new Set(["svg", "g", "title", "path", "rect", "line", "text"]);
 
 /**
  * An element. An absent child becomes an empty text node, so that its siblings keep their positions in `patch`.

@@ -1,34 +1,72 @@
-// The round trips between regions, and the predictions of `latitude explain` that follow from them.
+// The links and round trips between regions, and the predictions of `latitude explain` that follow from them.
 
-/** @import { LevelPrediction, Load, Predictions, Range } from "./types.js" */
+/** @import { RoundTrip } from "./map.js" */
+/** @import { LevelPrediction, Link, Predictions, Range, Status } from "./types.js" */
 import { feed } from "./api.js";
 import { h } from "./dom.js";
-import { NONE, duration } from "./format.js";
+import { NONE, duration, sentence } from "./format.js";
 import { base64, bytesOf } from "./keys.js";
-import { card, command, loaded, note, prose, table } from "./parts.js";
+import { nodeMap, regionMap, tone } from "./map.js";
+import { card, command, loaded, note, omitted, prose, table } from "./parts.js";
 
 /** @param {?number} micros */
 const time = (micros) => (micros === null ? "not measured" : micros === 0 ? "local" : duration(micros / 1000));
 
-/** The matrix of round trips, if the cluster has several regions. */
-export function roundTrips() {
+/** The matrix of more regions does not fit beside the map. */
+const BESIDE_MAX = 4;
+const LISTED_LINKS_MAX = 6;
+
+/**
+ * The map, and its content as text: the matrix of round trips, and the links that do not work normally.
+ * @param {Status} status
+ */
+export function regionsCard(status) {
+  const members = status.nodes.filter(({ state }) => state !== "gone");
+  const regions = [...new Set(members.map(({ region }) => region))].sort();
+  const links = status.health?.links ?? [];
   const load = feed("load");
-  const regions = [...new Set(load.data?.nodes.map(({ region }) => region))].sort();
-  if (regions.length < 2) return undefined;
-  const content = loaded(load, ({ round_trips }) => matrix(regions, round_trips));
-  return card("Round trips", "The shortest measured round trip between the nodes of two regions.", content);
+  /** @type {RoundTrip} */
+  const between = (...ends) =>
+    load.data?.round_trips.find(({ from, to }) => from !== to && ends.includes(from) && ends.includes(to))
+      ?.round_trip_us ?? null;
+  const details =
+    (regions.length > 1 || links.length > 0) &&
+    h(
+      "div",
+      {},
+      regions.length > 1 &&
+        h(
+          "section",
+          { "aria-label": "Round trips" },
+          loaded(load, () => matrix(regions, between)),
+        ),
+      links.length > 0 && h("ul.links", {}, links.slice(0, LISTED_LINKS_MAX).map(linkItem)),
+      omitted(LISTED_LINKS_MAX, links.length, "admin status --output json"),
+    );
+  const map = regions.length > 1 ? regionMap(members, links, between) : nodeMap(members, links, status.node);
+  return card(
+    "Regions",
+    regions.length > 1
+      ? "The shortest direct round trip between the nodes of two regions, and the detours around broken links."
+      : `The cluster has one region, ${status.region}.`,
+    h(regions.length > BESIDE_MAX ? "div" : "div.pair.centred", {}, map, details),
+  );
+}
+
+/** @param {Link} link */
+function linkItem(link) {
+  const state = link.no_detour ? "No detour" : "Detour";
+  return h("li", {}, h(`span.badge.${tone([link])}`, {}, state), " ", sentence(link.description));
 }
 
 /**
  * @param {string[]} regions
- * @param {Load["round_trips"]} pairs
+ * @param {RoundTrip} between
  */
-function matrix(regions, pairs) {
-  /** @param {string[]} ends */
-  const between = (...ends) => pairs.find(({ from, to }) => ends.includes(from) && ends.includes(to));
+function matrix(regions, between) {
   const rows = regions.map((from) => [
     h("strong", {}, from),
-    ...regions.map((to) => (from === to ? NONE : time(between(from, to)?.round_trip_us ?? null))),
+    ...regions.map((to) => (from === to ? NONE : time(between(from, to)))),
   ]);
   return table(["From", ...regions.map((region) => `#${region}`)], rows);
 }

@@ -26,11 +26,21 @@
  * @property {string} region
  * @property {?string} quarantine
  * @property {?string} not_serving
- * @property {?{healthy: boolean, nodes: number, ranges: number, problems: string[], advice: string[]}} health
+ * @property {?{healthy: boolean, nodes: number, ranges: number, problems: string[], advice: string[], links: Link[]}} health
  * @property {string[]} warnings
  * @property {NodeStatus[]} nodes
  * @property {{place: string, age_ms: ?number, overdue: boolean}[]} backups
  * @property {{name: string, keyspace: string, lag_ms: ?number, running: boolean, failing: boolean}[]} consumers
+ */
+
+/**
+ * @typedef {object} Link
+ * @property {[number, number]} nodes
+ * @property {boolean} broken
+ * @property {number[]} relays
+ * @property {?string} no_detour
+ * @property {?number} round_trip_us
+ * @property {string} description
  */
 
 /**

@@ -1,4 +1,4 @@
-// The verdict of `admin status`, the nodes by region, the requests of clients by level, and the last hour.
+// The verdict of `admin status`, the map of regions, the nodes, the requests of clients by level, and the last hour.
 
 /** @import { Sample } from "../history.js" */
 /** @import { NodeStatus, Status } from "../types.js" */
@@ -10,7 +10,7 @@ import { allSamples, histogram, percentile, reports, samples, total } from "../h
 import { errors, events } from "../incidents.js";
 import { backups, consumers, keyspaces } from "../keyspaces.js";
 import { card, command, empty, failure, loaded, missingNodes, note, prose, table } from "../parts.js";
-import { roundTrips } from "../regions.js";
+import { regionsCard } from "../regions.js";
 
 export function cluster() {
   const status = feed("status");
@@ -22,6 +22,7 @@ export function cluster() {
   if (!joined) return [loaded(status, verdict)];
   return [
     loaded(status, verdict),
+    regionsCard(joined),
     nodes(joined),
     requests(),
     errors(),
@@ -30,7 +31,6 @@ export function cluster() {
     keyspaces(),
     backups(joined),
     consumers(joined),
-    roundTrips(),
   ];
 }
 
