@@ -2,10 +2,10 @@
 //! data, measures request latency, and injects faults. The playground only keeps the cluster running.
 //!
 //! ```text
-//!   start ─▶ import ─▶ measure writes and reads ─▶ hand over a session ─┐
-//!     ┌─────────────────────────────────────────────────────────────────┘
-//!     └─▶ cut off a region and heal it ─▶ kill -9 a leader and restart it ─┐
-//!     ┌────────────────────────────────────────────────────────────────────┘
+//!   start ─▶ import ─▶ cut off a region and heal it ─▶ cut one link and heal it ─┐
+//!     ┌──────────────────────────────────────────────────────────────────────────┘
+//!     └─▶ measure writes and reads ─▶ hand over a session ─▶ kill -9 a leader and restart it ─┐
+//!     ┌───────────────────────────────────────────────────────────────────────────────────────┘
 //!     └─▶ add a fourth node ─▶ kill -9 the holder of a lock ─▶ verify all writes ─▶ exit 0
 //!
 //!     3 × `latitude start`, each with its own RocksDB, connected through the testbed's wide-area proxy
@@ -13,6 +13,7 @@
 //!
 //! Both use only the SDK and the command line, as a user would. They do not depend on the server's internals.
 
+mod broken_link;
 mod cost;
 mod crash;
 mod cut_off;

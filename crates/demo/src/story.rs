@@ -13,7 +13,7 @@ use crate::ledger::{Outcome, Write};
 use crate::screen::{Screen, count, table};
 use crate::world::{Range, WAIT_MAX, World};
 use crate::zones::Zone;
-use crate::{cost, cut_off, import, join, reads, takeover, verify};
+use crate::{broken_link, cost, cut_off, import, join, reads, takeover, verify};
 
 /// Runs all steps after the start of the cluster.
 ///
@@ -22,9 +22,11 @@ use crate::{cost, cut_off, import, join, reads, takeover, verify};
 pub(crate) async fn run(world: &mut World, zones: &[Zone], screen: &mut Screen) -> Result<()> {
     let mut ledger = import(world, zones, screen).await?;
     let ranges = show_leaders(world, zones, screen).await?;
+    cut_off(world, &ranges, &mut ledger, screen).await?;
+    break_link(world, &ranges, &mut ledger, screen).await?;
+    let ranges = world.centred_ranges(zones).await?;
     show_cost(world, &ranges, &mut ledger, screen).await?;
     hand_over(world, &ranges, &mut ledger, screen).await?;
-    cut_off(world, &ranges, &mut ledger, screen).await?;
     kill_and_restart(world, zones, &mut ledger, screen).await?;
     grow(world, zones, &mut ledger, screen).await?;
     take_over(world, screen).await?;
@@ -192,6 +194,29 @@ async fn cut_off(
          partition healed, the write entered the range's Raft log, and strict reads in all regions saw it.\n\
          The client used one session, which had read {} ranges before the cut.", cut_off::HOUR_COUNT
     ))?;
+    Ok(())
+}
+
+async fn break_link(
+    world: &World,
+    ranges: &[Range],
+    ledger: &mut Vec<Write>,
+    screen: &mut Screen,
+) -> Result<()> {
+    screen.heading("The link eu–us fails, and strict writes continue in all regions")?;
+    screen.progress("blocking all traffic between eu and us, and writing from every region")?;
+    let broken_link::Detour { latencies, status } =
+        broken_link::show(world, ranges, ledger).await?;
+    let rows = world.sites.iter().zip(&latencies).map(|(site, puts)| {
+        let within = |percent| puts.percentile(percent).map_or("–".into(), text);
+        [site.region.clone(), puts.count().to_string(), within(50), within(100)]
+    });
+    screen.text(table(["client", "strict puts", "median", "longest"], [1, 2, 3], rows))?;
+    screen.space()?;
+    screen.text(format!("No put failed. `admin status` reported: {status}."))?;
+    screen.progress("the link works again, and must stay stable for 10 s")?;
+    let took = broken_link::await_return(world).await?;
+    screen.text(format!("The traffic returned to the link {} after its repair.", seconds(took)))?;
     Ok(())
 }
 

@@ -39,8 +39,8 @@ enum Command {
     Salvage(salvage::SalvageArgs),
     /// Run three regions on this machine, inject faults, and verify every write
     ///
-    /// The demo imports data, measures latency at each level, cuts off a region, and kills a leader and the holder
-    /// of a lock. It takes about two minutes, and removes its files at the end.
+    /// The demo imports data, cuts off a region, cuts one link, measures latency at each level, and kills a leader
+    /// and the holder of a lock. It takes about two minutes, and removes its files at the end.
     Demo(DemoArgs),
     /// Run a temporary cluster of three regions on this machine until Ctrl-C
     ///
