@@ -34,7 +34,7 @@ use super::backlog::Backlog;
 use super::calls::{Call, CallsInFlight, Failure, PendingReply};
 use super::path::Route;
 use super::transfer::Transfer;
-use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers, TunnelRefusal};
+use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers};
 
 /// The first and the longest pause before a reconnect. The pause doubles after each failure.
 pub(super) const RECONNECT_PAUSE: (Duration, Duration) =
@@ -359,10 +359,7 @@ impl Peers {
             });
             self.not_reached(node);
         }
-        // The relay has reserved a tunnel for each lane, but a replaced link may still hold this one.
-        if status.and_then(|status| TunnelRefusal::find(status)) != Some(TunnelRefusal::Full) {
-            self.on_lane_failed(node, route, false);
-        }
+        self.on_lane_failed(node, route, false);
     }
 
     /// Handles a frame of replies. The peer's clock is merged before any reply has an effect (INV-2).
