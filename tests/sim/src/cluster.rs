@@ -87,6 +87,8 @@ pub struct Layout {
     /// Node 1 initializes the cluster alone and the others join it. Otherwise all nodes initialize it
     /// together.
     pub founded_by_one: bool,
+    /// Whether `--join` is one name for all nodes, instead of a list.
+    pub joins_by_one_name: bool,
     /// The replicas of a node that is unreachable for this long are replaced.
     pub replace_after: Duration,
     /// Nodes return the weakest results that each level allows.
@@ -115,6 +117,7 @@ impl Layout {
             rebalance: false,
             thresholds: Thresholds::default(),
             founded_by_one: false,
+            joins_by_one_name: false,
             replace_after: Duration::from_secs(900),
             adversary: false,
             founding_level: None,
@@ -439,6 +442,18 @@ impl Cluster {
         node
     }
 
+    fn join_list(&self, node: u32) -> Vec<String> {
+        if node == 1 && self.layout.founded_by_one {
+            Vec::new()
+        } else if self.layout.joins_by_one_name {
+            let hosts: Vec<_> =
+                (1..=self.layout.nodes).map(|node| format!("node-{node}")).collect();
+            vec![format!("{}:{PORT}", hosts.join("+"))]
+        } else {
+            self.seeds()
+        }
+    }
+
     fn add_node(&mut self, node: u32) {
         let host: Arc<str> = format!("node-{node}").into();
         let disk = MemoryDisk::new();
@@ -458,7 +473,7 @@ impl Cluster {
                 zone: if self.layout.distinct_zones { format!("z{node}") } else { "a".into() },
                 listen: format!("{host}:{PORT}"),
                 advertise: None,
-                join: if node == 1 && self.layout.founded_by_one { vec![] } else { self.seeds() },
+                join: self.join_list(node),
                 settings: self.layout.settings(),
                 read_mode: self.layout.read_mode,
                 max_clock_offset: MAX_CLOCK_OFFSET_DEFAULT,

@@ -109,6 +109,14 @@ impl Net for SimNet {
         Box::pin(self.clone().connect(address.to_string()))
     }
 
+    /// The name `a+b` has the addresses of both hosts. A host's own comes first, as in the C library.
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        let (name, port) = address.split_at(host_of(address).len());
+        let mut addresses: Vec<_> = name.split('+').map(|host| format!("{host}{port}")).collect();
+        addresses.sort_by_key(|address| host_of(address) != &*self.host);
+        Box::pin(async { Ok(addresses) })
+    }
+
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {
         let (net, address) = (self.clone(), address.to_string());
         Box::pin(async move {

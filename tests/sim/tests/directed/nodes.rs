@@ -60,6 +60,28 @@ fn workload() -> Workload {
     Workload { clients: 6, strict: 3, local: 7, typed: 4, chases: 3, ..Workload::default() }
 }
 
+#[test]
+fn one_name_for_all_machines_makes_one_cluster() {
+    let layout = Layout { joins_by_one_name: true, ..Layout::small(92).with_coarse_ticks() };
+    let mut cluster = Cluster::new(layout);
+    cluster.run_for(Duration::from_millis(500)).unwrap();
+    [2, 3].into_iter().for_each(|node| cluster.crash(node, Crash::Killed));
+    let alone = cluster.run_client(WITHIN, |host| async move {
+        host.client.admin().init(Some(Duration::from_secs(2))).await
+    });
+    let error = alone.unwrap().unwrap_err();
+    assert!(error.message.contains("start every node"), "{error}");
+
+    cluster.restart(2);
+    cluster.init().unwrap();
+    cluster.restart(3);
+    wait_until(&mut cluster, |admin| async move {
+        let nodes = admin.nodes().await?;
+        ensure!(nodes.iter().filter(|node| node.live).count() == 3, "{nodes:?}");
+        Ok(())
+    });
+}
+
 /// A cluster of one node grows to three, including the meta range, and continues without the first node.
 #[test]
 fn a_cluster_that_one_node_founded_outlives_that_node() {
