@@ -99,8 +99,10 @@ async fn a_cluster_grows_heals_moves_and_decommissions_a_node() -> Result<()> {
     let range = RangeId(all.admin().ranges("default").await?[0].range_id);
     let refused = all.admin().move_replica(range, NodeId(44), NodeId(2), TIMEOUT).await;
     ensure!(refused.is_err(), "a move from an unknown node was accepted");
-    let leaving = NodeId(2);
-    all.admin().set_node(leaving, NodeState::Leaving).await?;
+    let leaving = NodeId(client(&moved[1..2]).admin().status().await?.node);
+    // The command reaches only the leaving node, which rejects its last poll.
+    let cli = Cli::new(&moved[1..2], dir.path());
+    cli.exits(0, &format!("admin node decommission {leaving}")).await?;
     let gone = eventually("the node has left", async || {
         let nodes = all.admin().nodes().await?;
         ensure!(nodes.iter().all(|node| node.node != leaving.0), "{nodes:?}");
@@ -175,7 +177,7 @@ async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()>
     // The command does not wait for a node that is down, and names the remedy.
     let (_, advice) = cli.exits(3, &format!("admin node decommission {node}")).await?;
     ensure!(advice.contains(&format!("`latitude admin node forget {node}`")), "{advice}");
-    ensure!(advice.contains(&format!("new URLs if theirs name {node} (127.")), "{advice}");
+    ensure!(advice.contains(&format!("every URL that names {node} (127.")), "{advice}");
     let third = absent.returns_at(Single::free_address()?).await?;
     let status = absent.announced(&third).await?;
     ensure!(status.state() == NodeState::Leaving, "{status:?}");

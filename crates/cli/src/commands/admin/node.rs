@@ -129,8 +129,8 @@ async fn decommission(
 ) -> Result<Exit, Failure> {
     let mut status = admin.set_node(node, NodeState::Leaving).await?;
     output.note(&format!(
-        "warning: Python, TypeScript and Go clients use only the nodes in their URLs: give them new URLs if theirs \
-         name {node} ({})",
+        "warning: Python, TypeScript and Go clients use only the nodes in their URLs: update every URL that \
+         names {node} ({})",
         status.address
     ))?;
     let begun = Instant::now();
@@ -144,7 +144,8 @@ async fn decommission(
         }
         // A node that is down cannot replicate its local writes, so there is no point in waiting.
         let is_stalled = since.elapsed() >= STALLED_AFTER || !status.live;
-        let blocked = if is_stalled { blocked(admin).await? } else { Vec::new() };
+        let blocked =
+            if is_stalled { empty_if_gone(node, blocked(admin).await)? } else { Vec::new() };
         if !blocked.is_empty() || begun.elapsed() >= wait {
             let text = format!(
                 "{node} is leaving, and still holds {}. {}",
@@ -171,7 +172,7 @@ async fn decommission(
         if !is_stalled {
             sleep(POLL_EVERY).await;
         }
-        let nodes = admin.nodes().await?;
+        let nodes = empty_if_gone(node, admin.nodes().await)?;
         match nodes.into_iter().find(|other| NodeId(other.node) == node) {
             Some(now) => status = now,
             None => status.set_state(NodeState::Gone),
@@ -189,8 +190,22 @@ async fn decommission(
     Ok(Exit::Success)
 }
 
+/// Treats the refusal of a node that has left as an empty list, because `--to` may name only that node. A node that
+/// merely stops has the same reason, so the message decides.
+fn empty_if_gone<T>(node: NodeId, listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
+    let has_left = format!("{node} has left the cluster");
+    match listed {
+        Err(error)
+            if error.reason == Reason::ShuttingDown && error.message.starts_with(&has_left) =>
+        {
+            Ok(Vec::new())
+        }
+        listed => listed,
+    }
+}
+
 /// The reasons why replicas cannot move, one per line.
-async fn blocked(admin: &Admin) -> Result<Vec<String>, Failure> {
+async fn blocked(admin: &Admin) -> Result<Vec<String>, Error> {
     let plan = admin.plan(PlanRequest::default()).await?;
     Ok(blocked_lines(&plan.blocked))
 }
