@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{self, CreateKeyspaceRequest};
-use latitude_client::{Level, NodeId};
+use latitude_client::{Level, NodeId, RangeId};
 use latitude_node::Detours;
+use latitude_rpc::pb::peer::Class;
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
-use super::script::{self, POLL_INTERVAL, SECOND, Script, command, get, play, put, split_at};
+use super::script::{self, SECOND, Script, get, play, put, split_at};
 
 /// A detour works within this time.
 const MASKED: Duration = Duration::from_secs(6);
@@ -27,16 +28,34 @@ fn layout(regions: &[&str]) -> Layout {
     Layout { distinct_zones: true, ..layout }
 }
 
-/// The events of a node about its path to a peer, the oldest first.
-async fn switches(test: &Script, node: u32, peer: u32) -> Result<Vec<String>> {
+fn led_in(region: &str) -> CreateKeyspaceRequest {
+    CreateKeyspaceRequest { prefer: region.into(), ..split_at(&[]) }
+}
+
+/// The health events of a node, the oldest first.
+async fn events_of(test: &Script, node: u32) -> Result<Vec<String>> {
     let request = wire::ListEventsRequest { kinds: vec!["health".into()], ..Default::default() };
-    let mut events = test.host.client_of(node).admin().events(request).await?.events;
+    let mut reply = test.host.client_of(node).admin().events(request).await?;
+    ensure!(reply.missing.iter().all(|missing| missing.node != node), "{reply:?}");
+    reply.events.retain(|event| event.node == node);
+    reply.events.sort_by_key(|event| event.unix_ms);
+    Ok(reply.events.into_iter().map(|event| event.message).collect())
+}
+
+/// Those about its switches of the path to a peer.
+async fn switches(test: &Script, node: u32, peer: u32) -> Result<Vec<String>> {
     let subjects = [format!("the link to n{peer} "), format!("the detour to n{peer} ")];
-    events.retain(|event| {
-        event.node == node && subjects.iter().any(|subject| event.message.starts_with(subject))
-    });
-    events.sort_by_key(|event| event.unix_ms);
-    Ok(events.into_iter().map(|event| event.message).collect())
+    let mut events = events_of(test, node).await?;
+    events.retain(|event| subjects.iter().any(|subject| event.starts_with(subject)));
+    Ok(events)
+}
+
+async fn drop_keyspace(test: &Script, name: &str) -> Result<()> {
+    let admin = test.host.client_of(5).admin();
+    for range in admin.ranges(name).await? {
+        test.on(move |cluster| cluster.range_dropped(RangeId(range.range_id))).await;
+    }
+    Ok(admin.drop_keyspace(name).await.map(drop)?)
 }
 
 /// Checks the relay from n1 to a peer.
@@ -74,16 +93,19 @@ async fn serves(test: &Script, node: u32, time: Duration) -> Result<()> {
 /// The time until n1 accepts a strict write.
 async fn outage(test: &Script) -> Duration {
     let began = test.host.now();
-    let write = wire::Command { timeout_ms: 500, ..command(Level::Strict, put("k", "v")) };
-    while test.host.send(1, write.clone()).await.is_err() {
-        sleep(POLL_INTERVAL).await;
-    }
+    let writes = (0..100u32).map(|attempt| {
+        Box::pin(async move {
+            sleep(attempt * SECOND / 10).await;
+            test.send(1, Level::Strict, put("k", "v")).await
+        })
+    });
+    drop(futures::future::select_ok(writes).await.expect("a write succeeds within 10 s"));
     test.host.now() - began
 }
 
 #[test]
 fn a_detour_survives_restarts_and_its_return_fails_no_request() {
-    play(layout(&TRIANGLE), split_at(&[]), async |test| {
+    play(layout(&TRIANGLE), led_in("eu"), async |test| {
         after(test, |cluster| cluster.partition(1, 2)).await;
         for node in [1, 3] {
             test.lead("k", 2).await?;
@@ -127,14 +149,16 @@ fn failover_is_as_fast_as_without_detours_even_if_the_relay_dies_just_after_the_
         let [without, with] = [Detours::Off, Detours::Any].map(|detours| {
             let took = Rc::new(Cell::new(Duration::ZERO));
             let result = Rc::clone(&took);
-            play(layout(&TRIANGLE).with_detours(detours), split_at(&[]), async move |test| {
+            play(layout(&TRIANGLE).with_detours(detours), led_in("us"), async move |test| {
                 if was_cut {
                     after(test, |cluster| cluster.partition(1, 2)).await;
                     test.on(Cluster::heal).await;
                     sleep(3 * SECOND).await;
                 }
-                test.lead("k", 3).await?;
+                let crash_at = test.host.now() + 2 * SECOND;
                 serves(test, 1, SECOND).await?;
+                ensure!(test.range_of("k").await?.leader == 3);
+                sleep(crash_at.saturating_sub(test.host.now())).await;
                 test.on(move |cluster| cluster.crash(3, crash)).await;
                 result.set(outage(test).await);
                 Ok(())
@@ -142,15 +166,15 @@ fn failover_is_as_fast_as_without_detours_even_if_the_relay_dies_just_after_the_
             took.get()
         });
         println!("{crash:?}, after a cut: {was_cut}: {with:?} with detours, {without:?} without");
-        // The crash falls at another point of the ping interval.
-        assert!(with <= without + SECOND / 4);
+        // A suspicion may just miss a round of pings.
+        assert!(with <= without + SECOND * 3 / 10);
     }
 }
 
 #[test]
 fn a_flapping_link_switches_at_most_twice_a_minute() {
     for (down, up) in [(3 * SECOND, 3 * SECOND), (SECOND * 3 / 2, SECOND)] {
-        play(layout(&TRIANGLE), split_at(&[]), async move |test| {
+        play(layout(&TRIANGLE), led_in("eu"), async move |test| {
             test.lead("k", 2).await?;
             let until = test.host.now() + 60 * SECOND;
             let flap = async {
@@ -165,7 +189,7 @@ fn a_flapping_link_switches_at_most_twice_a_minute() {
             let write = async {
                 while test.host.now() < until {
                     longest = longest.max(outage(test).await);
-                    sleep(SECOND / 2).await;
+                    sleep(SECOND).await;
                 }
             };
             futures::future::join(flap, write).await;
@@ -178,7 +202,7 @@ fn a_flapping_link_switches_at_most_twice_a_minute() {
 
 #[test]
 fn a_node_that_pauses_restarts_or_is_slow_causes_no_switch() {
-    play(layout(&TRIANGLE), split_at(&[]), async |test| {
+    play(layout(&TRIANGLE), led_in("eu"), async |test| {
         for length in [300, 1_100, 1_400, 3_000].map(Duration::from_millis) {
             let steps: [fn(&mut Cluster); 4] = [
                 |cluster| cluster.crash(2, Crash::Killed),
@@ -195,6 +219,14 @@ fn a_node_that_pauses_restarts_or_is_slow_causes_no_switch() {
         }
         after(test, |cluster| cluster.slow_disk(2, 2 * SECOND)).await;
         after(test, |cluster| cluster.slow_disk(2, Duration::ZERO)).await;
+        // Queues delay all replies to n1. Only a fresh connection shows that the link works.
+        after(test, |cluster| {
+            for lane in [Class::Heartbeat, Class::Raft, Class::Stream] {
+                cluster.delay_lane(2, 1, lane, 3 * SECOND);
+            }
+        })
+        .await;
+        after(test, Cluster::remove_all_delays).await;
         for node in 1..=3 {
             let count = metric(test, node, "latitude_path_switches_total").await?;
             ensure!(count == 0.0, "n{node}: {:?}", switches(test, node, 2).await);
@@ -220,7 +252,7 @@ fn traffic_stays_out_of_the_regions_that_homes_and_placements_exclude() {
             .await?;
         sleep(2 * SECOND).await;
         expect_relay(test, 4, None).await?;
-        admin.drop_keyspace("placed").await?;
+        drop_keyspace(test, "placed").await?;
         sleep(MASKED).await;
         expect_relay(test, 4, Some(5)).await?;
 
@@ -231,8 +263,10 @@ fn traffic_stays_out_of_the_regions_that_homes_and_placements_exclude() {
             .await?;
         after(test, |cluster| cluster.partition(1, 2)).await;
         expect_relay(test, 4, None).await?;
+        let events = events_of(test, 1).await?.concat();
+        ensure!(events.contains("to n4: keyspace homed keeps data out of ap"), "{events}");
         expect_relay(test, 2, Some(3)).await?;
-        admin.drop_keyspace("homed").await?;
+        drop_keyspace(test, "homed").await?;
         after(test, |cluster| cluster.partition(1, 3)).await;
         expect_relay(test, 2, None).await
     });
@@ -270,7 +304,7 @@ fn check_longest_detour(layout: Layout) {
 
 #[test]
 fn a_link_that_drops_large_packets_keeps_its_detour() {
-    play(layout(&TRIANGLE), split_at(&[]), async |test| {
+    play(layout(&TRIANGLE), led_in("eu"), async |test| {
         test.lead("k", 2).await?;
         test.on(|cluster| cluster.drop_large_packets(1, 2)).await;
         let value: Vec<_> = (0..8_000u32).flat_map(|at| at.wrapping_pow(7).to_be_bytes()).collect();

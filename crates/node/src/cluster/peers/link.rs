@@ -32,7 +32,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::addresses::client;
 use super::backlog::Backlog;
 use super::calls::{Call, CallsInFlight, Failure, PendingReply};
-use super::path::Route;
+use super::path::{LaneFault, Route};
 use super::transfer::Transfer;
 use super::{CLOCK_REFUSED, Compressor, Decompressor, Peers};
 
@@ -163,7 +163,7 @@ impl Peers {
             };
             tracing::debug!(peer = %node, ?lane, %error, "connection ended");
             if route.relay.is_some() && class == pb::Class::Heartbeat {
-                self.on_lane_failed(node, &route, false);
+                self.on_lane_failed(node, &route, LaneFault::PingsLost);
             }
             if route.retired.is_cancelled() {
                 calls.fail(&error);
@@ -214,14 +214,12 @@ impl Peers {
         let Some(address) = self.address_of(node) else {
             return TransportError(format!("{node} is not in the directory"));
         };
-        let (channel, socket) = match net::channel_with_progress(
-            Arc::new(route.clone()),
-            &address,
-            self.inner.connection_timeout,
-        ) {
-            Ok(created) => created,
-            Err(error) => return broken("invalid address", &error),
-        };
+        let open_timeout = self.open_timeout(route);
+        let (channel, socket) =
+            match net::channel_with_progress(Arc::new(route.clone()), &address, open_timeout) {
+                Ok(created) => created,
+                Err(error) => return broken("invalid address", &error),
+            };
         *transfer.lock() = Transfer::new(socket);
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
         if frames.send(self.greeting_frame(node, class as i32)).await.is_err() {
@@ -230,9 +228,7 @@ impl Peers {
             ));
         }
         let mut client = client(channel);
-        let opened =
-            timeout(self.inner.connection_timeout, client.exchange(ReceiverStream::new(outgoing)))
-                .await;
+        let opened = timeout(open_timeout, client.exchange(ReceiverStream::new(outgoing))).await;
         let mut incoming = match opened {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
@@ -254,10 +250,7 @@ impl Peers {
             }
             Err(_) => {
                 self.on_not_connected(node, route, None);
-                return TransportError(format!(
-                    "{node}: no connection within {:?}",
-                    self.inner.connection_timeout
-                ));
+                return TransportError(format!("{node}: no connection within {open_timeout:?}"));
             }
         };
         if class == pb::Class::Heartbeat {
@@ -338,7 +331,7 @@ impl Peers {
                     let limit = self.inner.connection_timeout + transmit_time(calls.bytes());
                     if silent_since.elapsed() >= limit {
                         Mark::ConnectionSilent.hit();
-                        self.on_lane_failed(node, route, true);
+                        self.on_lane_failed(node, route, LaneFault::Stalled);
                         return TransportError(format!("{node}: no reply within {limit:?}"));
                     }
                     let latest = Instant::now() + self.inner.connection_timeout;
@@ -359,7 +352,7 @@ impl Peers {
             });
             self.not_reached(node);
         }
-        self.on_lane_failed(node, route, false);
+        self.on_lane_failed(node, route, LaneFault::NotConnected);
     }
 
     /// Handles a frame of replies. The peer's clock is merged before any reply has an effect (INV-2).

@@ -25,6 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
 pub(super) use self::route::Route;
+pub(super) use self::rule::LaneFault;
 pub(crate) use self::rule::NoDetour;
 use self::rule::{Evidence, Return, Rule, Search};
 use self::search::Found;
@@ -64,6 +65,8 @@ pub(super) struct Path {
     ping_address: Option<String>,
     search: Option<(Search, DropGuard)>,
     probes: Option<DropGuard>,
+    /// The log has the reason why the current fault has no detour.
+    is_explained: bool,
 }
 
 /// Checks the paths while the node runs, and drops them afterwards: a tunnel holds the [`Peers`], and so the store.
@@ -129,7 +132,7 @@ impl Peers {
             return Ok(channel.clone());
         }
         let route = Arc::new(path.route.for_unary_calls());
-        let channel = net::channel(route, &address, self.inner.connection_timeout)
+        let channel = net::channel(route, &address, self.open_timeout(&path.route))
             .map_err(|error| TransportError(format!("invalid address {address}: {error}")))?;
         path.channel = Some((address, channel.clone()));
         Ok(channel)
@@ -147,6 +150,11 @@ impl Peers {
         self.path(peer).route.clone()
     }
 
+    /// The timeout for a new connection. A tunnel has two legs.
+    pub(super) fn open_timeout(&self, route: &Route) -> Duration {
+        self.inner.connection_timeout * if route.relay.is_some() { 2 } else { 1 }
+    }
+
     /// Records that the peer has accepted the lane of the pings.
     pub(super) fn on_pings_connected(&self, peer: NodeId, route: &Route, address: &str) {
         let mut path = self.path(peer);
@@ -156,11 +164,11 @@ impl Peers {
     }
 
     /// Records a lane's failure that casts doubt on its whole route.
-    pub(super) fn on_lane_failed(&self, peer: NodeId, route: &Route, has_stalled: bool) {
+    pub(super) fn on_lane_failed(&self, peer: NodeId, route: &Route, fault: LaneFault) {
         let mut path = self.path(peer);
         if !route.retired.is_cancelled()
             && self.inner.host.config.detours != Detours::Off
-            && let Some(cause) = path.rule.on_lane_failed(Instant::now(), has_stalled)
+            && let Some(cause) = path.rule.on_lane_failed(Instant::now(), fault)
         {
             self.advance(peer, &mut path, Some(cause));
         }
@@ -210,6 +218,7 @@ impl Peers {
                 ping_address: None,
                 search: None,
                 probes: None,
+                is_explained: false,
             })
         })
     }
@@ -226,6 +235,7 @@ impl Peers {
             self.end_detour(peer, path, cause);
         }
         debug_assert_eq!(path.route.relay, path.rule.relay());
+        self.explain_no_detour(peer, path, &evidence);
         if path.route.relay.is_some() && path.channel.is_none() {
             self.open_channel(peer, path);
         }
@@ -260,6 +270,30 @@ impl Peers {
         }
     }
 
+    /// Logs once for each fault that a third node reaches both ends, but does not relay.
+    fn explain_no_detour(&self, peer: NodeId, path: &mut Path, evidence: &Evidence) {
+        let Some(why) = path.rule.no_detour() else {
+            path.is_explained = false;
+            return;
+        };
+        // Until the other nodes suspect a dead peer, they seem to reach it.
+        let silence = evidence.last_reply.unwrap_or(self.inner.host.started).elapsed();
+        if path.is_explained || silence < 4 * evidence.silence_limit {
+            return;
+        }
+        let reason = match why {
+            NoDetour::Forbidden => self.why_forbidden(peer),
+            NoDetour::Unsupported => "the possible relays run an earlier release".into(),
+            NoDetour::Full => "the possible relays are full".into(),
+            NoDetour::Searching | NoDetour::Off | NoDetour::NoRelay => return,
+        };
+        path.is_explained = true;
+        tracing::warn!(%peer, reason, "a broken link has no detour");
+        self.inner
+            .host
+            .record_event(EventKind::Health, format!("there is no detour to {peer}: {reason}"));
+    }
+
     fn end_detour(&self, peer: NodeId, path: &mut Path, cause: Return) {
         let route = self.direct_route();
         if cause == Return::Healed {
@@ -271,7 +305,7 @@ impl Peers {
         }
         let reason = match cause {
             Return::Healed => "the direct link works again",
-            Return::TunnelFailed => "its tunnel has failed",
+            Return::TunnelFailed => "its tunnel has failed, or the relay has closed it",
             Return::RelayExcluded => "its relay may no longer carry it",
         };
         tracing::info!(%peer, reason, "a detour has ended");

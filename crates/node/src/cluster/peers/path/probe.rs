@@ -48,7 +48,7 @@ impl Peers {
         is_padded: bool,
     ) -> Result<Probe, Status> {
         let address = self.address_of(peer).ok_or_else(closed)?;
-        let channel = net::channel(Arc::clone(net), &address, self.connection_timeout());
+        let channel = net::channel(Arc::clone(net), &address, 2 * self.connection_timeout());
         let mut client = client(channel.map_err(|_| closed())?);
         let (requests, outgoing) = mpsc::channel(2);
         // In this class, the peer neither waits for its clock nor counts the ping as a sign of life.

@@ -29,9 +29,32 @@ impl Peers {
         let [Some(start), Some(middle), Some(end)] = regions else { return false };
         // A node that has just joined knows no keyspace yet. As an end of the link, it relies on the relay's check.
         let is_informed = directory.version() > 0 || relay != self.own();
-        let may_cross = || host.net.is_encrypted() || is_informed && !excludes(&directory, middle);
+        let may_cross =
+            || host.net.is_encrypted() || is_informed && excluded_by(&directory, middle).is_none();
         let are_distinct = from != relay && relay != to && from != to;
         are_distinct && permits(host.config.detours, [start, middle, end], may_cross)
+    }
+
+    /// The rule that forbids the relays to `peer`, for the operator.
+    pub(super) fn why_forbidden(&self, peer: NodeId) -> String {
+        let (host, directory) = (&self.inner.host, self.inner.catalog.current());
+        let (start, end) =
+            (&*host.config.region, directory.node(peer).map_or("", |peer| &*peer.region));
+        if start == end {
+            return format!("the relay must be in {start}, like both ends");
+        }
+        let is_up_to_placement = host.config.detours == Detours::Any && !host.net.is_encrypted();
+        let mut thirds = directory
+            .nodes()
+            .map(|node| &*node.region)
+            .filter(|region| ![start, end].contains(region));
+        match thirds.find_map(|region| Some((excluded_by(&directory, region)?, region))) {
+            Some((keyspace, region)) if is_up_to_placement => format!(
+                "keyspace {keyspace} keeps data out of {region}, where a relay could read it: enable TLS, or change \
+                 that placement"
+            ),
+            _ => "--detours forbids it, on this node or on the relay".into(),
+        }
     }
 
     /// The permitted nodes that reply directly and do not suspect `peer`, the best first. There is at least one.
@@ -78,14 +101,15 @@ fn permits(
     }
 }
 
-/// Whether any `--place` or home keeps data out of a region.
-fn excludes(directory: &Directory, region: &str) -> bool {
-    directory.keyspaces().any(|keyspace| {
+/// The name of a keyspace whose `--place` or home keeps data out of a region.
+fn excluded_by<'a>(directory: &'a Directory, region: &str) -> Option<&'a str> {
+    let keyspace = directory.keyspaces().find(|keyspace| {
         let mut placed = keyspace.place.iter().chain(&keyspace.learners);
         let mut homes = directory.homes(keyspace.id).iter();
         !keyspace.place.is_empty() && placed.all(|replicas| replicas.region != region)
             || homes.any(|home| !home.survives_region && home.region != region)
-    })
+    })?;
+    Some(&keyspace.name)
 }
 
 /// Puts the regions of the two ends first, and then the nearest. Within a region, each link has an order of its own, so

@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use latitude_types::NodeId;
@@ -28,6 +29,9 @@ const SEARCH_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 const RETURN_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// A fault this soon after a return doubles that time.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+/// A tunnel whose pings pass ends if other lanes fail twice, with a time in this range between the failures. A burst of
+/// failures may come from a busy machine, and new handshakes would add to its load.
+const REPEATS_AFTER: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(30);
 
 /// The reason why a broken link has no detour.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -79,6 +83,16 @@ pub(super) enum Return {
     RelayExcluded,
 }
 
+/// A failure of one lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LaneFault {
+    NotConnected,
+    /// It received no reply, so the path may drop large packets.
+    Stalled,
+    /// The lane of the pings has lost its tunnel.
+    PingsLost,
+}
+
 /// The state of the padded probes on the direct path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Probes {
@@ -110,6 +124,8 @@ pub(super) struct Rule {
     is_fallback: bool,
     last_tick: Instant,
     awake_since: Instant,
+    /// The first recent failure of a lane in the current tunnel.
+    lane_failed: Option<Instant>,
     probes: Probes,
     searches: Searches,
     no_detour: Option<NoDetour>,
@@ -126,6 +142,7 @@ impl Rule {
             is_fallback: false,
             last_tick: now,
             awake_since: now,
+            lane_failed: None,
             probes: Probes::Idle,
             searches: Searches::default(),
             no_detour: None,
@@ -248,7 +265,7 @@ impl Rule {
             Some((_, false)) => self.return_after,
             None => RETURN_AFTER.0,
         };
-        (self.relay, self.since) = (Some(relay), now);
+        (self.relay, self.since, self.lane_failed) = (Some(relay), now, None);
         (self.probes, self.no_detour) = (Probes::Failing, None);
     }
 
@@ -274,15 +291,20 @@ impl Rule {
         None
     }
 
-    /// Records that a lane of the current path has failed. If it has stalled, the path may drop large packets.
-    pub(super) fn on_lane_failed(&mut self, now: Instant, has_stalled: bool) -> Option<Return> {
+    /// Records that a lane of the current path has failed.
+    pub(super) fn on_lane_failed(&mut self, now: Instant, fault: LaneFault) -> Option<Return> {
         if self.relay.is_none() {
             if self.probes == Probes::Idle {
                 self.probes = Probes::DueAfter(now);
             }
             return None;
         }
-        let needs_padding = has_stalled && self.do_probes_fail();
+        self.lane_failed.take_if(|first| now - *first > *REPEATS_AFTER.end());
+        let first = *self.lane_failed.get_or_insert(now);
+        if fault != LaneFault::PingsLost && !REPEATS_AFTER.contains(&(now - first)) {
+            return None;
+        }
+        let needs_padding = fault == LaneFault::Stalled && self.do_probes_fail();
         self.leave_tunnel(now, Return::TunnelFailed);
         if needs_padding {
             self.probes = Probes::Failing;

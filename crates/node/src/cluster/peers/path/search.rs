@@ -118,8 +118,7 @@ impl Peers {
             self.dial_ahead(peer, &route);
         }
         let probe = self.probe(&net, peer, search.is_padded);
-        let limit = self.connection_timeout() * if search.is_padded { 2 } else { 1 };
-        let result = match timeout(limit, probe).await {
+        let result = match timeout(self.open_timeout(&route), probe).await {
             Ok(Ok(_)) => Ok(route),
             Ok(Err(status)) => {
                 tracing::debug!(%peer, relay = %relay.node, %status, "no tunnel");

@@ -1,6 +1,7 @@
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::LaneFault::*;
 use super::*;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -107,12 +108,15 @@ fn each_relapse_doubles_the_time_before_the_return() {
 }
 
 #[test]
-fn a_lost_tunnel_starts_a_search_at_once_and_is_no_relapse() {
+fn a_tunnel_whose_lanes_keep_failing_is_replaced_at_once_and_that_is_no_relapse() {
     let mut link = Link::detoured();
-    for has_stalled in [false, true] {
-        assert_eq!(link.rule.on_lane_failed(link.now, has_stalled), Some(Return::TunnelFailed));
+    for fault in [Stalled, NotConnected] {
+        for seconds in [0, 2, 29, 3] {
+            (0..4 * seconds).for_each(|_| link.reply());
+            assert_eq!(link.rule.on_lane_failed(link.now, fault).is_some(), seconds == 3);
+        }
         assert_eq!(link.ticks_until_search(), 1);
-        assert_eq!(link.rule.search().unwrap().is_padded, has_stalled);
+        assert_eq!(link.rule.search().unwrap().is_padded, fault == Stalled);
         link.detour();
     }
     assert_eq!(link.seconds_until_return(), 10);
@@ -124,7 +128,7 @@ fn a_tunnel_that_never_delivers_a_reply_counts_as_a_failed_search() {
     for ticks in [5, 4, 8] {
         assert_eq!(link.ticks_until_search(), ticks);
         link.rule.on_tunnel_found(link.now, RELAY);
-        link.rule.on_lane_failed(link.now, false);
+        link.rule.on_lane_failed(link.now, PingsLost);
     }
 }
 
@@ -145,7 +149,7 @@ fn a_silent_tunnel_ends_sooner_with_further_evidence_and_later_after_a_pause() {
 #[test]
 fn only_a_padded_reply_clears_a_path_on_which_a_lane_has_stalled() {
     let mut link = Link::new();
-    link.rule.on_lane_failed(link.now, true);
+    link.rule.on_lane_failed(link.now, Stalled);
     link.tick();
     assert!(!link.rule.wants_probes(), "the peer may be dead");
     for has_passed in [false, false, true] {
@@ -165,7 +169,7 @@ fn after_any_history_a_cut_gets_a_detour_and_a_healthy_link_comes_to_rest() {
             match random.next_u32() % 12 {
                 0 => link.reply(),
                 1 => _ = link.rule.on_probe(link.now, coin),
-                2 => _ = link.rule.on_lane_failed(link.now, coin),
+                2 => _ = link.rule.on_lane_failed(link.now, if coin { Stalled } else { PingsLost }),
                 3 if is_searching => link.rule.on_tunnel_found(link.now, RELAY),
                 4 if is_searching => link.rule.on_search_failed(link.now, None),
                 _ => _ = link.tick(),
