@@ -67,7 +67,7 @@ pub struct AdminArgs {
 pub(crate) enum AdminCommand {
     /// Show cluster health and the details of one node
     ///
-    /// The cluster is healthy if no node reports a fault, and every range has a stable leader and its full
+    /// The cluster is healthy if no node or link has a fault, and every range has a stable leader and its full
     /// number of live, caught-up and undamaged replicas. Otherwise the command exits with 1. If --to lists
     /// several nodes, the details are those of the first reachable one or, with --region, of a node in that
     /// region.

@@ -60,6 +60,7 @@ pub(crate) fn status(
         warnings: warnings(auth)
             .into_iter()
             .chain(super::survival::warnings(&replicas.cluster.catalog.current()))
+            .chain(replicas.cluster.peers.excluded_relays_warning())
             .chain(kv.and_then(late_expiry))
             .chain(kv.and_then(blocked_expiry))
             .chain(kv.and_then(failed_causal_read))

@@ -252,6 +252,8 @@ fn traffic_stays_out_of_the_regions_that_homes_and_placements_exclude() {
             .await?;
         sleep(2 * SECOND).await;
         expect_relay(test, 4, None).await?;
+        let warnings = test.host.client.status_of("node-5:7400").await?.warnings.concat();
+        ensure!(warnings.contains("plaintext out of ap (keyspace placed) and us"), "{warnings}");
         drop_keyspace(test, "placed").await?;
         sleep(MASKED).await;
         expect_relay(test, 4, Some(5)).await?;

@@ -25,7 +25,7 @@ use crate::units::duration;
 /// The subcommands of `latitude admin node`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
-    /// Check whether every range keeps its quorum if a node stops now
+    /// Check whether every range keeps its quorum and every detour its relay if a node stops now
     ///
     /// Exits with 0 if every range with a voter on the node has a majority of live, caught-up and undamaged voters on
     /// other nodes, and the node relays no broken link. Exits with 1 otherwise.
@@ -280,8 +280,8 @@ async fn warn_of_relay(
         health.links.iter().find(|link| link.broken && link.relays.contains(&node.0))
     {
         output.note(&format!(
-            "{}. Once {node} has left, the link needs another relay: `latitude admin node recommission {node}` \
-             cancels the removal",
+            "warning: {}. Once {node} has left, the link needs another relay: `latitude admin node recommission \
+             {node}` cancels the removal",
             link.description
         ))?;
     }

@@ -94,7 +94,8 @@ fn advice(found: &Findings) -> Vec<String> {
         )),
     }
     advice.extend(advice_for_links(found));
-    if !has_quorums {
+    let has_only_cut_ends = maybe_down.is_empty() && !found.unreachable.is_empty();
+    if !has_quorums && !has_only_cut_ends {
         advice.push(
             "If most replicas of a range are lost for good, restart every surviving node with --recover and \
              run `latitude recover plan`, or restore a backup into a new cluster."

@@ -25,6 +25,8 @@ struct Link {
     is_broken: bool,
     relays: BTreeSet<NodeId>,
     no_detour: Option<NoDetour>,
+    /// An end that does not reach the other.
+    cut_end: NodeId,
     round_trip_us: u64,
 }
 
@@ -78,7 +80,7 @@ impl Links {
                 None => NoDetour::Searching,
             };
             let link = self.by_ends.entry(ends(node, peer)).or_default();
-            link.is_broken = true;
+            (link.is_broken, link.cut_end) = (true, node);
             link.no_detour = link.no_detour.max(Some(reason));
         }
     }
@@ -124,7 +126,10 @@ impl Link {
         let detour = format!("{} {verb} its traffic", relays.join(" and "));
         match self.no_detour.map(|reason| name_and_phrase(reason).1) {
             Some(reason) if relays.is_empty() => format!("is broken, and has no detour: {reason}"),
-            Some(reason) => format!("is broken; {detour} in only one direction: {reason}"),
+            Some(reason) => format!(
+                "is broken; {detour}, but not the connections that {} opens: {reason}",
+                self.cut_end
+            ),
             None if self.is_broken => format!("is broken; {detour}"),
             None => format!("works again; {detour} until the link is stable"),
         }
@@ -136,7 +141,7 @@ fn name_and_phrase(reason: NoDetour) -> (&'static str, &'static str) {
         NoDetour::Searching => ("searching", "the search for a relay has not finished"),
         NoDetour::NoRelay => ("no_relay", "no permitted node reaches both ends"),
         NoDetour::OldRelay => ("old_relay", "the possible relays run an earlier release"),
-        NoDetour::Full => ("full", "the possible relays have no memory for more tunnels"),
+        NoDetour::Full => ("full", "the possible relays have no memory for more links"),
         NoDetour::Forbidden => {
             ("forbidden", "regions, placements or --detours forbid every possible relay")
         }

@@ -1,5 +1,6 @@
 //! Selects the nodes that may relay a link, and orders them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use latitude_directory::Directory;
@@ -55,6 +56,24 @@ impl Peers {
             ),
             _ => "--detours forbids it, on this node or on the relay".into(),
         }
+    }
+
+    /// The warning of `admin status` while a keyspace keeps the detours of all keyspaces out of a region.
+    pub(crate) fn excluded_relays_warning(&self) -> Option<String> {
+        let (host, directory) = (&self.inner.host, self.inner.catalog.current());
+        let regions: BTreeSet<_> = directory.nodes().map(|node| node.region.as_str()).collect();
+        if host.config.detours != Detours::Any || host.net.is_encrypted() || regions.len() < 3 {
+            return None;
+        }
+        let describe = |region: &str| {
+            Some(format!("{region} (keyspace {})", excluded_by(&directory, region)?))
+        };
+        let excluded: Vec<_> = regions.into_iter().filter_map(describe).collect();
+        (!excluded.is_empty()).then(|| format!(
+            "placements keep plaintext out of {}, so no detour between other regions passes there: enable TLS \
+             to permit such detours",
+            excluded.join(" and ")
+        ))
     }
 
     /// The permitted nodes that reply directly and do not suspect `peer`, the best first. There is at least one.
@@ -128,8 +147,6 @@ fn ranked(candidates: &[Candidate], own: NodeId, peer: NodeId) -> Vec<Candidate>
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     #[test]

@@ -299,14 +299,14 @@ fn the_two_directions_of_a_link_are_one_problem() {
     );
     assert_eq!(
         with_way_back(|report| report.unreachable.push(1)),
-        "the link n1-n2 is broken; n3 carries its traffic in only one direction: an end runs an earlier release"
+        "the link n1-n2 is broken; n3 carries its traffic, but not the connections that n2 opens: an end runs an earlier release"
     );
 }
 
 #[test]
 fn an_end_names_its_link_only_if_a_witness_outlasts_a_long_silence() {
     for (long_silent, has_witness) in [(true, true), (true, false), (false, true)] {
-        let found = health(3, &[1, 2, 3], |all| {
+        let found = health(3, &[1, 2], |all| {
             all.remove(&NodeId(2));
             cut(node(all, 1), 2, NoDetour::Full);
             node(all, 1).paths[0].long_silent = long_silent;
@@ -314,7 +314,12 @@ fn an_end_names_its_link_only_if_a_witness_outlasts_a_long_silence() {
         });
         let is_link = long_silent && has_witness;
         assert_eq!(found.links.first().map(|link| link.no_detour()), is_link.then_some("full"));
-        assert_eq!(found.advice.concat().contains("Start"), !is_link, "{found:?}");
+        let advice = found.advice.concat();
+        assert_eq!(
+            ["Start", "--recover"].map(|text| advice.contains(text)),
+            [!is_link; 2],
+            "{advice}"
+        );
     }
 }
 
