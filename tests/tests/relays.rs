@@ -102,9 +102,10 @@ async fn a_relay_serves_only_members_within_its_budget_and_their_placements() ->
 
     // A full relay still completes its directions. A caller that leaves frees one.
     let (back, third) = (opened(&us, eu.node).await?, opened(&eu, ap.node).await?);
+    let fourth = opened(&us, ap.node).await?;
     refused(&ap, eu.node, Code::ResourceExhausted).await?;
     let greedy = opened(&eu, us.node).await?;
-    drop(third);
+    drop((third, fourth));
     opened(&ap, eu.node).await?;
 
     greedy.requests.unbounded_send(Chunk { data: vec![0; 65_537].into(), ..Chunk::default() })?;

@@ -48,7 +48,8 @@ impl Budget {
     /// The budget of a node with these limits.
     pub(crate) fn new(memory_bytes: u64, connections_max: usize) -> Self {
         let memory = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
-        let by_memory = (2 + memory / MEMORY_PER_DIRECTION).min(memory / 8 / DIRECTION_BYTES);
+        let whole_links = (2 + memory / MEMORY_PER_DIRECTION).next_multiple_of(2);
+        let by_memory = whole_links.min(memory / 8 / DIRECTION_BYTES);
         // A tunnel has two sockets, and tunnels get a quarter of all connections.
         let by_sockets = connections_max / 4 / (2 * TUNNELS_USUAL);
         let directions_max = by_memory.min(by_sockets).max(2);
@@ -177,7 +178,7 @@ mod tests {
 
     #[test]
     fn whole_directions_fit_into_an_eighth_of_the_memory() {
-        for (mib, directions) in [(128, 2), (160, 2), (256, 3), (1024, 8), (2048, 14), (8192, 53)] {
+        for (mib, directions) in [(128, 2), (160, 2), (256, 4), (1024, 8), (2048, 14), (8192, 54)] {
             let open = fill(&budget(mib));
             assert_eq!(open.len(), directions * TUNNELS_MAX, "{mib} MiB");
             let bytes: usize = open.iter().map(|tunnel| tunnel.window() + BUFFER_BYTES).sum();
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn closed_tunnels_return_their_direction_and_their_window() {
-        let budget = budget(256);
+        let budget = budget(512);
         drop(fill(&budget));
         assert!(budget.directions().is_empty());
         assert_eq!(fill(&budget)[0].window(), WINDOW_MAX);

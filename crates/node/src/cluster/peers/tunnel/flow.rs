@@ -168,7 +168,7 @@ mod tests {
         requests: Chunks,
         replies: mpsc::Sender<Result<Chunk, Status>>,
     ) -> (DuplexStream, JoinHandle<&'static str>) {
-        let reservation = Budget::new(256 << 20, 1024).reserve((NodeId(1), NodeId(2))).unwrap();
+        let reservation = Budget::new(512 << 20, 1024).reserve((NodeId(1), NodeId(2))).unwrap();
         let (socket, target) = duplex(SOCKET_BYTES);
         let task = async move {
             forward(requests, socket, &replies, reservation, &Counter::default()).await
