@@ -162,7 +162,12 @@ async fn collect(
         let mut report = if replicas.cluster.node() == Ok(node) {
             report(replicas, request)
         } else if peers.state(node).reports_health {
-            timeout(within, peers.health(node, request)).await.ok()?.ok()?
+            let ask = || timeout(within, peers.health(node, request));
+            match ask().await.ok()? {
+                Ok(report) => report,
+                // A change of the path fails the calls in flight, although the node runs.
+                Err(_) => ask().await.ok()?.ok()?,
+            }
         } else if request.replicas {
             report::from_load(&timeout(within, peers.load(node, WITHOUT_KEYS)).await.ok()?.ok()?)
         } else {

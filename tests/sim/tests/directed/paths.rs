@@ -131,6 +131,20 @@ fn a_detour_survives_restarts_and_its_return_fails_no_request() {
 }
 
 #[test]
+fn a_status_in_flight_blames_only_the_relay_that_stalls_after_the_heal() {
+    play(layout(&TRIANGLE), led_in("eu"), async |test| {
+        after(test, |cluster| cluster.partition(1, 2)).await;
+        after(test, Cluster::heal).await;
+        expect_relay(test, 2, Some(3)).await?;
+        test.on(|cluster| cluster.pause(3)).await;
+        let health = test.host.client.status_of("node-1:7400").await?.health.unwrap_or_default();
+        test.on(|cluster| cluster.resume(3)).await;
+        ensure!(health.silent_nodes == [3], "{health:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_relay_in_the_region_of_an_end_comes_first_and_another_replaces_it() {
     play(layout(&["ap", "eu", "us", "ap", "eu"]), split_at(&[]), async |test| {
         after(test, |cluster| cluster.add_firewall(5, 2)).await;
