@@ -1,4 +1,4 @@
-//! Runs short clients one after the other on one host for each region.
+//! Runs short clients one after the other on one host for each region or node.
 //!
 //! Each tick visits every pair of hosts, and turmoil cannot remove a host. With a host for each client, a test that
 //! polls the cluster would get slower with every poll.
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{ClientHost, ClientTask, Cluster};
+use super::{ClientHost, ClientTask, Cluster, Pending};
 
 /// The program that a host runs at its next start.
 pub(super) type NextTask = Rc<Cell<Option<ClientTask>>>;
@@ -31,6 +31,20 @@ impl Cluster {
         let (pending, task) = client.into_task(program);
         self.start_on_shared_host(&pending.host, region, task);
         self.await_client(&pending, within)
+    }
+
+    /// Like [`Cluster::start_client`], in a node's region. It ends the previous such client of that node.
+    pub(crate) fn start_client_beside<T: 'static, F: Future<Output = T> + 'static>(
+        &mut self,
+        node: u32,
+        timeout: Duration,
+        program: impl FnOnce(ClientHost) -> F,
+    ) -> Pending<T> {
+        let region = self.layout.region_of(node - 1);
+        let client = self.new_client(format!("client-at-{node}").into(), &region, timeout);
+        let (pending, task) = client.into_task(program);
+        self.start_on_shared_host(&pending.host, &region, task);
+        pending
     }
 
     fn start_on_shared_host(&mut self, host: &Arc<str>, region: &str, task: ClientTask) {

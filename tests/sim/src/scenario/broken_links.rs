@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::{ProbedRanges, SERVED_WITHIN};
+use super::ProbedRanges;
 use crate::cluster::{Cluster, Layout};
 use crate::links::PACKET_MAX;
 use crate::seeds::derive;
@@ -54,7 +54,7 @@ pub(super) fn run(
 ) -> Result<()> {
     let layout = cluster.layout().clone();
     let random = &mut SmallRng::seed_from_u64(derive(layout.seed, "broken links"));
-    let leader = first_leader(cluster, probed)?;
+    let leader = first_leader(cluster, probed).context("the probed range has no leader")?;
     let mut links = masked_links(&layout, relays, leader, random);
     if links.is_empty() {
         return Ok(());
@@ -88,11 +88,8 @@ pub(super) fn run(
 }
 
 /// The leader of the first probed range.
-fn first_leader(cluster: &mut Cluster, probed: ProbedRanges) -> Result<u32> {
-    cluster.run_client(SERVED_WITHIN, |host| async move {
-        let ranges = host.client.admin().ranges(&probed.keyspace_of(0)).await?;
-        Ok(ranges.first().context("the keyspace has no range")?.leader)
-    })?
+fn first_leader(cluster: &Cluster, probed: ProbedRanges) -> Option<u32> {
+    cluster.voters(cluster.first_range(1, &probed.keyspace_of(0))?)?.first().copied()
 }
 
 /// Selects links until a further one would leave some link without a relay. With five nodes, that gives bridges, rings

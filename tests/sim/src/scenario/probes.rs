@@ -50,8 +50,7 @@ impl ProbedRanges {
             let here =
                 probes.extract_if(.., |probe| probe.node == node && promise.covers(probe.level));
             let (here, probed) = (here.collect::<Vec<_>>(), *self);
-            let region = cluster.layout().region_of(node - 1);
-            clients.push(cluster.start_client_in(region, TIMEOUT, |host| async move {
+            clients.push(cluster.start_client_beside(node, TIMEOUT, |host| async move {
                 try_join_all(here.into_iter().map(|probe| probed.drive(&host, probe, promise)))
                     .await
             }));
