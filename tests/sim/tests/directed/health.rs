@@ -157,7 +157,8 @@ fn every_node_names_a_detour_which_is_a_problem_only_while_the_link_fails() {
         assert_eq!(needed(&found), [3], "at n{node}");
     }
     cluster.heal();
-    cluster.run_for(6 * SECOND).unwrap();
+    // One probe may still time out, and the next ones must pass for 3 s.
+    cluster.run_for(8 * SECOND).unwrap();
     let found = health(&mut cluster);
     assert!(found.healthy() && found.needed.is_empty() && found.links.len() == 1, "{found:?}");
 }

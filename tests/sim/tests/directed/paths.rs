@@ -215,6 +215,21 @@ fn a_flapping_link_switches_at_most_twice_a_minute() {
 }
 
 #[test]
+fn outages_that_are_shorter_than_a_search_get_a_detour_when_they_repeat() {
+    let far = (SECOND / 10, SECOND / 10);
+    play(Layout { far, ..layout(&TRIANGLE) }, led_in("eu"), async |test| {
+        for relay in [None, Some(3)] {
+            test.on(|cluster| cluster.hold(1, 2)).await;
+            sleep(2 * SECOND).await;
+            test.on(Cluster::release_all).await;
+            sleep(2 * SECOND).await;
+            expect_relay(test, 2, relay).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_pauses_restarts_or_is_slow_causes_no_switch() {
     play(layout(&TRIANGLE), led_in("eu"), async |test| {
         for length in [300, 1_100, 1_400, 3_000].map(Duration::from_millis) {
@@ -328,6 +343,7 @@ fn a_link_that_drops_large_packets_keeps_its_detour() {
         sleep(25 * SECOND).await;
         let events = switches(test, 2, 1).await?;
         ensure!(events == ["the link to n1 is broken; n3 carries its traffic"], "{events:?}");
-        Ok(())
+        // n1 has sent no large packet yet.
+        expect_relay(test, 2, Some(3)).await
     });
 }

@@ -11,7 +11,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::link::Lane;
-use super::ping::{Ping, Pong, is_padded};
+use super::ping::{Padded, Ping, Pong};
 use super::{Peers, STORE_REMOVED};
 use crate::host::frames::gather::NEAR;
 
@@ -49,7 +49,10 @@ impl Peers {
 
     /// Records the pace in a peer's ping, and returns the reply.
     pub(crate) fn on_ping(&self, node: NodeId, body: &[u8], declines_leaders: bool) -> Bytes {
-        if is_padded(body) {
+        if let Some(padded) = Padded::decode(body) {
+            if padded == Padded::Tunnelled {
+                self.on_peer_loses_packets(node);
+            }
             return Bytes::copy_from_slice(body);
         }
         let physical_us = self.inner.host.clock.hybrid().physical_us();

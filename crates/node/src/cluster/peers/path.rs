@@ -20,14 +20,14 @@ use latitude_rpc::net;
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_types::NodeId;
 use parking_lot::{MappedMutexGuard, MutexGuard};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
 pub(super) use self::route::Route;
 pub(super) use self::rule::LaneFault;
 pub(crate) use self::rule::NoDetour;
-use self::rule::{Evidence, Return, Rule, Search};
+use self::rule::{Evidence, QUIET_AFTER, Return, Rule, Search};
 use self::search::Found;
 use super::Peers;
 use super::addresses::client;
@@ -64,6 +64,7 @@ pub(super) struct Path {
     /// The address at which the lane of the pings last connected on this route.
     ping_address: Option<String>,
     search: Option<(Search, DropGuard)>,
+    trial: Option<DropGuard>,
     probes: Option<DropGuard>,
     /// The log has the reason why the current fault has no detour.
     is_explained: bool,
@@ -102,7 +103,7 @@ impl Peers {
             PathReport {
                 peer,
                 relay: rule.relay(),
-                do_probes_fail: rule.do_probes_fail(),
+                do_probes_fail: rule.have_probes_just_failed(),
                 no_detour: rule.no_detour(),
                 round_trip: state.round_trip,
             }
@@ -174,6 +175,32 @@ impl Peers {
         }
     }
 
+    /// Records that a peer's large packets get lost on the direct path.
+    pub(super) fn on_peer_loses_packets(&self, peer: NodeId) {
+        if self.inner.host.config.detours != Detours::Off {
+            self.path(peer).rule.on_peer_loses_packets(Instant::now());
+        }
+    }
+
+    async fn run_trial(self, peer: NodeId) {
+        loop {
+            if self.candidates(peer).is_ok()
+                && let Some((relay, route)) = Box::pin(self.trial(peer)).await
+            {
+                self.on_overtaken(peer, relay, route);
+            }
+            sleep(QUIET_AFTER).await;
+        }
+    }
+
+    fn on_overtaken(&self, peer: NodeId, relay: NodeId, route: Route) {
+        let path = &mut *self.path(peer);
+        if path.rule.wants_trial() && self.may_relay(self.own(), relay, peer) {
+            self.begin_detour(peer, path, relay, route);
+            self.advance(peer, path, None);
+        }
+    }
+
     fn on_probe(&self, peer: NodeId, has_passed: bool) {
         let mut path = self.path(peer);
         let ended = path.rule.on_probe(Instant::now(), has_passed);
@@ -190,12 +217,7 @@ impl Peers {
         let now = Instant::now();
         match found {
             Found::Tunnel(relay, route) if self.may_relay(self.own(), relay, peer) => {
-                path.rule.on_tunnel_found(now, relay);
-                self.switch(peer, path, route).closed.cancel();
-                tracing::warn!(%peer, %relay, "the link to a peer is broken: a relay carries its traffic");
-                self.record_switch(format!(
-                    "the link to {peer} is broken; {relay} carries its traffic"
-                ));
+                self.begin_detour(peer, path, relay, route);
             }
             Found::Tunnel(..) => path.rule.on_search_failed(now, Some(NoDetour::Forbidden)),
             Found::Nothing(why) => path.rule.on_search_failed(now, Some(why)),
@@ -217,6 +239,7 @@ impl Peers {
                 channel: None,
                 ping_address: None,
                 search: None,
+                trial: None,
                 probes: None,
                 is_explained: false,
             })
@@ -246,6 +269,11 @@ impl Peers {
                     async move { peers.on_found(peer, search, peers.search(peer, search).await) };
                 (search, self.spawn_guarded("path search", task))
             });
+        }
+        let wants_trial = path.rule.wants_trial() && self.inner.host.config.detours != Detours::Off;
+        if wants_trial != path.trial.is_some() {
+            path.trial =
+                wants_trial.then(|| self.spawn_guarded("path trial", self.clone().run_trial(peer)));
         }
         if path.rule.wants_probes() != path.probes.is_some() {
             let start = || self.spawn_guarded("path probes", self.clone().run_probes(peer));
@@ -292,6 +320,13 @@ impl Peers {
         self.inner
             .host
             .record_event(EventKind::Health, format!("there is no detour to {peer}: {reason}"));
+    }
+
+    fn begin_detour(&self, peer: NodeId, path: &mut Path, relay: NodeId, route: Route) {
+        path.rule.on_tunnel_found(Instant::now(), relay);
+        self.switch(peer, path, route).closed.cancel();
+        tracing::warn!(%peer, %relay, "the link to a peer is broken: a relay carries its traffic");
+        self.record_switch(format!("the link to {peer} is broken; {relay} carries its traffic"));
     }
 
     fn end_detour(&self, peer: NodeId, path: &mut Path, cause: Return) {

@@ -9,20 +9,30 @@ use rand::Rng;
 const WITH_SUSPECTS: u8 = 1;
 /// An optional byte after the suspects. An older release ignores it, because it is no whole id.
 const DECLINES: u8 = 1;
-/// The first byte of a padded ping, whose reply repeats it. An older release sends an ordinary reply.
-const PADDED: u8 = 2;
 /// The length of a padded ping. It exceeds a jumbo frame.
 const PADDED_LEN: usize = 16 << 10;
 
-/// A ping that needs large packets, even on a link that compresses.
-pub(super) fn padded(random: &mut impl Rng) -> Bytes {
-    let mut body = vec![PADDED; PADDED_LEN];
-    random.fill_bytes(&mut body[1..]);
-    body.into()
+/// The first byte of a padded ping, whose reply repeats it. An older release sends an ordinary reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Padded {
+    Direct = 2,
+    /// The sender tries a tunnel, because its large packets get lost on the direct path.
+    Tunnelled = 3,
 }
 
-pub(super) fn is_padded(body: &[u8]) -> bool {
-    body.len() == PADDED_LEN && body[0] == PADDED
+impl Padded {
+    /// A ping that needs large packets, even on a link that compresses.
+    pub(super) fn encode(self, random: &mut impl Rng) -> Bytes {
+        let mut body = vec![self as u8; PADDED_LEN];
+        random.fill_bytes(&mut body[1..]);
+        body.into()
+    }
+
+    pub(super) fn decode(body: &[u8]) -> Option<Self> {
+        [Self::Direct, Self::Tunnelled]
+            .into_iter()
+            .find(|kind| body.len() == PADDED_LEN && body[0] == *kind as u8)
+    }
 }
 
 /// A periodic ping.

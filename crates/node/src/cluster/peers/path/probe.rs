@@ -12,8 +12,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use super::rule::QUIET_AFTER;
+use crate::cluster::peers::Peers;
 use crate::cluster::peers::addresses::client;
-use crate::cluster::peers::{Peers, ping};
+use crate::cluster::peers::ping::Padded;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,7 +31,7 @@ impl Probe {
         Ok(())
     }
 
-    async fn repeat(&mut self, ping: Frame) -> Result<(), Status> {
+    pub(super) async fn repeat(&mut self, ping: Frame) -> Result<(), Status> {
         self.requests.send(ping).await.map_err(|_| closed())?;
         self.reply().await
     }
@@ -45,15 +47,14 @@ impl Peers {
         &self,
         net: &Arc<dyn Net>,
         peer: NodeId,
-        is_padded: bool,
+        padded: Option<Padded>,
     ) -> Result<Probe, Status> {
         let address = self.address_of(peer).ok_or_else(closed)?;
         let channel = net::channel(Arc::clone(net), &address, 2 * self.connection_timeout());
         let mut client = client(channel.map_err(|_| closed())?);
         let (requests, outgoing) = mpsc::channel(2);
         // In this class, the peer neither waits for its clock nor counts the ping as a sign of life.
-        for frame in [self.greeting_frame(peer, Class::Forward as i32), self.probe_frame(is_padded)]
-        {
+        for frame in [self.greeting_frame(peer, Class::Forward as i32), self.probe_frame(padded)] {
             requests.try_send(frame).map_err(|_| closed())?;
         }
         let replies = Box::pin(client.exchange(ReceiverStream::new(outgoing))).await?.into_inner();
@@ -62,11 +63,9 @@ impl Peers {
         Ok(probe)
     }
 
-    fn probe_frame(&self, is_padded: bool) -> Frame {
-        let body = match is_padded {
-            true => ping::padded(&mut *self.inner.host.random.lock()),
-            false => Bytes::new(),
-        };
+    pub(super) fn probe_frame(&self, padded: Option<Padded>) -> Frame {
+        let body =
+            padded.map_or_else(Bytes::new, |kind| kind.encode(&mut *self.inner.host.random.lock()));
         self.frame(vec![Message { kind: MessageKind::Ping as i32, body, ..Message::default() }])
     }
 
@@ -74,15 +73,19 @@ impl Peers {
     pub(super) async fn run_probes(self, peer: NodeId) {
         loop {
             let (mut sent, limit) = (Instant::now(), self.state(peer).direct_silence_limit());
-            let first = self.probe(&self.inner.host.net, peer, true);
+            let first = self.probe(&self.inner.host.net, peer, Some(Padded::Direct));
             if let Ok(Ok(mut probe)) = timeout(2 * limit + PROBE_INTERVAL, first).await {
-                // A thin link needs as long for each later probe.
-                let limit = limit + sent.elapsed();
+                let mut fastest = Duration::MAX;
                 loop {
+                    // The limit allows for a thin link, but not for TCP's retransmissions across a short outage.
+                    fastest = fastest.min(sent.elapsed());
+                    let round_trip = self.state(peer).direct_distance.so_far().unwrap_or(fastest);
+                    let limit = fastest + 2 * round_trip + QUIET_AFTER;
                     self.on_probe(peer, true);
                     sleep_until(sent + PROBE_INTERVAL).await;
                     sent = Instant::now();
-                    let reply = timeout(limit, probe.repeat(self.probe_frame(true))).await;
+                    let reply =
+                        timeout(limit, probe.repeat(self.probe_frame(Some(Padded::Direct)))).await;
                     if !matches!(reply, Ok(Ok(()))) {
                         break;
                     }

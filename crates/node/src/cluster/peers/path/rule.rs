@@ -8,7 +8,7 @@
 //!     └───────── the tunnel fails, or the probes pass for long enough ──┘
 //! ```
 //!
-//! After each input, the driver runs the search and the probes that the rule wants, and stops all others.
+//! After each input, the driver runs the search, the trial and the probes that the rule wants, and stops all others.
 
 #[cfg(test)]
 mod tests;
@@ -25,6 +25,10 @@ pub(super) const QUIET_AFTER: Duration = Duration::from_millis(500);
 const TICK_GAP_MAX: Duration = Duration::from_millis(400);
 /// The first and the longest pause between two searches.
 const SEARCH_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
+/// A silence that ends within this time may be a flap, and starts a trial of this length.
+const TRIAL_TIME: Duration = Duration::from_secs(6);
+/// A link counts as broken until its probes have passed for this long, or the status would flap with it.
+const STEADY_AFTER: Duration = Duration::from_secs(3);
 /// The first and the longest time for which probes must pass before a return.
 const RETURN_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// A fault this soon after a return doubles that time.
@@ -128,6 +132,11 @@ pub(super) struct Rule {
     lane_failed: Option<Instant>,
     probes: Probes,
     searches: Searches,
+    /// The last reply before the current silence, unless the peer has refused a connection since.
+    silent_after: Option<Instant>,
+    trial_until: Option<Instant>,
+    /// The peer's last report of lost packets that started a search.
+    peer_warned: Option<Instant>,
     no_detour: Option<NoDetour>,
     return_after: Duration,
     /// The end of the last detour, and whether the probes passed then.
@@ -145,6 +154,9 @@ impl Rule {
             lane_failed: None,
             probes: Probes::Idle,
             searches: Searches::default(),
+            silent_after: None,
+            trial_until: None,
+            peer_warned: None,
             no_detour: None,
             return_after: RETURN_AFTER.0,
             last_return: None,
@@ -161,6 +173,17 @@ impl Rule {
 
     pub(super) fn wants_probes(&self) -> bool {
         !matches!(self.probes, Probes::Idle | Probes::DueAfter(_))
+    }
+
+    pub(super) fn wants_trial(&self) -> bool {
+        self.trial_until.is_some_and(|until| self.last_tick < until)
+    }
+
+    pub(super) fn have_probes_just_failed(&self) -> bool {
+        match self.probes {
+            Probes::PassingSince(since) => self.last_tick < since + STEADY_AFTER,
+            _ => self.do_probes_fail(),
+        }
     }
 
     pub(super) fn do_probes_fail(&self) -> bool {
@@ -226,6 +249,12 @@ impl Rule {
         self.is_fallback &= !has_replied_after(self.since);
         let silence = now - evidence.last_reply.unwrap_or(self.since).max(self.since);
         let is_silent = self.is_fallback || silence > evidence.silence_limit;
+        if is_silent {
+            let may_flap = !evidence.is_disconnected && !self.is_fallback;
+            self.silent_after = evidence.last_reply.filter(|_| may_flap);
+        } else if self.silent_after.take().is_some_and(|reply| now - reply <= TRIAL_TIME) {
+            self.trial_until = Some(now + TRIAL_TIME);
+        }
         let is_padded = self.do_probes_fail();
         if !(is_silent || evidence.is_disconnected || is_padded) {
             (self.searches, self.no_detour) = (Searches::default(), None);
@@ -257,7 +286,11 @@ impl Rule {
 
     /// Starts a detour, because only the tunnel through `relay` has answered.
     pub(super) fn on_tunnel_found(&mut self, now: Instant, relay: NodeId) {
-        debug_assert!(self.search().is_some(), "a cancelled search switches nothing");
+        debug_assert!(
+            self.search().is_some() || self.wants_trial(),
+            "a cancelled search switches nothing"
+        );
+        (self.silent_after, self.trial_until) = (None, None);
         // The pause holds until the first reply, or a tunnel that carries only probes would be reopened in a loop.
         self.end_search(now);
         self.return_after = match self.last_return.filter(|(at, _)| now - *at <= RELAPSE_WITHIN) {
@@ -289,6 +322,14 @@ impl Rule {
             Probes::Pending | Probes::Failing => self.probes = Probes::PassingSince(now),
         }
         None
+    }
+
+    /// Starts a padded search, because the peer's large packets get lost. This node might send its own first ones only
+    /// after the peer's switch. Two searches must not start each other forever, so this happens at intervals.
+    pub(super) fn on_peer_loses_packets(&mut self, now: Instant) {
+        if self.relay.is_none() && self.peer_warned.is_none_or(|last| now - last > SEARCH_PAUSE.1) {
+            (self.probes, self.peer_warned) = (Probes::Failing, Some(now));
+        }
     }
 
     /// Records that a lane of the current path has failed.

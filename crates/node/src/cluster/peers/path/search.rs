@@ -2,18 +2,25 @@
 //!
 //! A tunnel wins only if the peer answers through it, and still does not answer directly. A peer that is paused,
 //! restarting or overloaded is late on both paths, and the direct one needs fewer steps.
+//!
+//! A flapping link returns before the handshakes of a tunnel end. So a short silence is followed by a *trial*: the same
+//! race, repeated on two connections that stay open.
 
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
 
+use super::probe::Probe;
 use super::relays::Candidate;
 use super::route::Route;
 use super::rule::{NoDetour, QUIET_AFTER, Search};
 use crate::cluster::peers::link::Lane;
+use crate::cluster::peers::ping::Padded;
 use crate::cluster::peers::{Peers, TunnelRefusal};
 
 /// The number of relays that are tried at once.
@@ -40,35 +47,83 @@ impl Peers {
         let open_lane = search.is_urgent.then(|| self.open_lane(peer, Lane::Commands));
         tokio::select! {
             biased;
-            () = Box::pin(self.direct_answer(peer, search)) => {}
+            _ = Box::pin(self.direct_answer(peer, search)) => {}
             found = Box::pin(self.race_relays(peer, search)) => if let Some(found) = found {
                 return found;
             },
         }
         match open_lane {
             Some(reply) if !search.is_padded => match within(QUIET_AFTER, reply).await {
-                true => Found::Direct,
-                false => Found::StaleConnections,
+                Some(_) => Found::Direct,
+                None => Found::StaleConnections,
             },
             _ => Found::Direct,
         }
     }
 
-    async fn direct_answer(&self, peer: NodeId, search: Search) {
-        while self.probe(&self.inner.host.net, peer, search.is_padded).await.is_err() {
+    /// Pings the direct path until a tunnel overtakes it, and returns that tunnel. `None` if a connection fails.
+    pub(super) async fn trial(&self, peer: NodeId) -> Option<(NodeId, Route)> {
+        let search = Search { began: Instant::now(), is_padded: false, is_urgent: true };
+        let direct = Box::pin(self.direct_answer(peer, search));
+        let (mut direct, (relay, route, mut tunnel)) =
+            match select(direct, Box::pin(self.first_tunnel(peer, search))).await {
+                Either::Left((direct, opening)) => (direct, opening.await.ok()?),
+                Either::Right((opened, direct)) => {
+                    let (relay, route, mut tunnel) = opened.ok()?;
+                    match self.unless_overtaken(direct, &mut tunnel).await.ok()? {
+                        Some(direct) => (direct, (relay, route, tunnel)),
+                        None => return Some((relay, route)),
+                    }
+                }
+            };
+        loop {
+            let ping = Box::pin(direct.repeat(self.probe_frame(None)));
+            match self.unless_overtaken(ping, &mut tunnel).await.ok()? {
+                Some(reply) => reply.ok()?,
+                None => return Some((relay, route)),
+            }
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Waits for a direct answer, unless a much later ping through the tunnel is answered first.
+    async fn unless_overtaken<T>(
+        &self,
+        mut direct: impl Future<Output = T> + Unpin,
+        tunnel: &mut Probe,
+    ) -> Result<Option<T>, Status> {
+        if let Some(answer) = within(QUIET_AFTER, &mut direct).await {
+            return Ok(Some(answer));
+        }
+        let ping = Box::pin(tunnel.repeat(self.probe_frame(None)));
+        match select(direct, ping).await {
+            Either::Left((answer, ping)) => ping.await.map(|()| Some(answer)),
+            Either::Right((reply, direct)) => {
+                reply?;
+                Ok(within(GRACE, direct).await)
+            }
+        }
+    }
+
+    async fn direct_answer(&self, peer: NodeId, search: Search) -> Probe {
+        let padded = search.is_padded.then_some(Padded::Direct);
+        loop {
+            if let Ok(probe) = self.probe(&self.inner.host.net, peer, padded).await {
+                return probe;
+            }
             sleep(RETRY_AFTER).await;
         }
     }
 
     /// `None` if a tunnel has answered, but so has a fresh direct attempt.
     async fn race_relays(&self, peer: NodeId, search: Search) -> Option<Found> {
-        let (relay, route) = match self.first_tunnel(peer, search).await {
+        let (relay, route, _) = match self.first_tunnel(peer, search).await {
             Ok(winner) => winner,
             Err(why) => return Some(Found::Nothing(why)),
         };
         let grace = if search.is_padded { PADDED_GRACE } else { GRACE };
-        let has_answered = within(grace, Box::pin(self.direct_answer(peer, search))).await;
-        (!has_answered).then_some(Found::Tunnel(relay, route))
+        let answer = within(grace, Box::pin(self.direct_answer(peer, search))).await;
+        answer.is_none().then_some(Found::Tunnel(relay, route))
     }
 
     /// Tries each candidate once, until the peer answers through one of them.
@@ -76,7 +131,7 @@ impl Peers {
         &self,
         peer: NodeId,
         search: Search,
-    ) -> Result<(NodeId, Route), NoDetour> {
+    ) -> Result<(NodeId, Route, Probe), NoDetour> {
         let (mut attempts, mut why) = (FuturesUnordered::new(), NoDetour::NoRelay);
         let (mut tried, mut racing) = (Vec::new(), Vec::<Candidate>::new());
         loop {
@@ -93,7 +148,7 @@ impl Peers {
                 attempts.push(self.try_relay(relay.clone(), peer, search));
             }
             match timeout(RETRY_AFTER, attempts.next()).await {
-                Ok(Some((relay, Ok(route)))) => return Ok((relay, route)),
+                Ok(Some((relay, Ok((route, probe))))) => return Ok((relay, route, probe)),
                 Ok(Some((relay, Err(refusal)))) => {
                     racing.retain(|racer| racer.node != relay);
                     why = why.max(refusal);
@@ -109,17 +164,17 @@ impl Peers {
         relay: Candidate,
         peer: NodeId,
         search: Search,
-    ) -> (NodeId, Result<Route, NoDetour>) {
+    ) -> (NodeId, Result<(Route, Probe), NoDetour>) {
         let net = self.tunnel_net(relay.node, peer);
         let route = Route::new(Some(relay.node), &net);
         // With TLS, the handshakes take three round trips to the relay and two from there. The lanes cannot afford
         // them after those of the probe.
-        if search.is_urgent && relay.region != self.inner.host.config.region {
+        if (search.is_urgent || search.is_padded) && relay.region != self.inner.host.config.region {
             self.dial_ahead(peer, &route);
         }
-        let probe = self.probe(&net, peer, search.is_padded);
+        let probe = self.probe(&net, peer, search.is_padded.then_some(Padded::Tunnelled));
         let result = match timeout(self.open_timeout(&route), probe).await {
-            Ok(Ok(_)) => Ok(route),
+            Ok(Ok(probe)) => Ok((route, probe)),
             Ok(Err(status)) => {
                 tracing::debug!(%peer, relay = %relay.node, %status, "no tunnel");
                 Err(match TunnelRefusal::find(&status) {
@@ -135,14 +190,14 @@ impl Peers {
     }
 }
 
-/// Whether `answer` resolves within `limit`. If this process was paused meanwhile, the answer may be waiting in a socket,
+/// The answer, if it arrives within `limit`. If this process was paused meanwhile, the answer may be waiting in a socket,
 /// so the time starts again.
-async fn within(limit: Duration, mut answer: impl Future + Unpin) -> bool {
+async fn within<T>(limit: Duration, mut answer: impl Future<Output = T> + Unpin) -> Option<T> {
     loop {
         let began = Instant::now();
-        let has_answered = timeout(limit, &mut answer).await.is_ok();
-        if has_answered || began.elapsed() < limit * 3 / 2 {
-            return has_answered;
+        let arrived = timeout(limit, &mut answer).await.ok();
+        if arrived.is_some() || began.elapsed() < limit * 3 / 2 {
+            return arrived;
         }
     }
 }

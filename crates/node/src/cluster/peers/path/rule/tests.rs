@@ -161,6 +161,43 @@ fn only_a_padded_reply_clears_a_path_on_which_a_lane_has_stalled() {
 }
 
 #[test]
+fn only_a_short_silence_of_a_running_peer_starts_a_trial() {
+    for (silent, is_disconnected, trial) in
+        [(4, false, 0), (5, false, 24), (23, false, 24), (24, false, 0), (5, true, 0)]
+    {
+        let mut link = Link::new();
+        link.reply();
+        link.evidence.is_disconnected = is_disconnected;
+        (0..silent).for_each(|_| _ = link.tick());
+        link.evidence.is_disconnected = false;
+        for tick in 0..30 {
+            link.reply();
+            assert_eq!(link.rule.wants_trial(), tick < trial, "{silent}, {tick}");
+        }
+    }
+}
+
+#[test]
+fn a_link_counts_as_broken_until_several_probes_have_passed() {
+    let mut link = Link::detoured();
+    for is_broken in [true, true, true, false] {
+        link.probe(true);
+        assert_eq!(link.rule.have_probes_just_failed(), is_broken);
+    }
+}
+
+#[test]
+fn a_peer_that_loses_large_packets_starts_searches_only_at_intervals() {
+    let mut link = Link::new();
+    for round in 0..9 {
+        link.rule.on_peer_loses_packets(link.now);
+        link.reply();
+        assert_eq!(link.rule.search().is_some(), round == 0 || round == 7);
+        link.probe(true);
+    }
+}
+
+#[test]
 fn after_any_history_a_cut_gets_a_detour_and_a_healthy_link_comes_to_rest() {
     for seed in 0..200 {
         let (mut link, mut random) = (Link::new(), SmallRng::seed_from_u64(seed));
