@@ -28,10 +28,6 @@ fn layout(regions: &[&str]) -> Layout {
     Layout { distinct_zones: true, ..layout }
 }
 
-fn led_in(region: &str) -> CreateKeyspaceRequest {
-    CreateKeyspaceRequest { prefer: region.into(), ..split_at(&[]) }
-}
-
 /// The health events of a node, the oldest first.
 async fn events_of(test: &Script, node: u32) -> Result<Vec<String>> {
     let request = wire::ListEventsRequest { kinds: vec!["health".into()], ..Default::default() };
@@ -105,7 +101,7 @@ async fn outage(test: &Script) -> Duration {
 
 #[test]
 fn a_detour_survives_restarts_and_its_return_fails_no_request() {
-    play(layout(&TRIANGLE), led_in("eu"), async |test| {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
         after(test, |cluster| cluster.partition(1, 2)).await;
         for node in [1, 3] {
             test.lead("k", 2).await?;
@@ -132,7 +128,7 @@ fn a_detour_survives_restarts_and_its_return_fails_no_request() {
 
 #[test]
 fn a_status_in_flight_blames_only_the_relay_that_stalls_after_the_heal() {
-    play(layout(&TRIANGLE), led_in("eu"), async |test| {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
         after(test, |cluster| cluster.partition(1, 2)).await;
         after(test, Cluster::heal).await;
         expect_relay(test, 2, Some(3)).await?;
@@ -163,17 +159,17 @@ fn failover_is_as_fast_as_without_detours_even_if_the_relay_dies_just_after_the_
         let [without, with] = [Detours::Off, Detours::Any].map(|detours| {
             let took = Rc::new(Cell::new(Duration::ZERO));
             let result = Rc::clone(&took);
-            play(layout(&TRIANGLE).with_detours(detours), led_in("us"), async move |test| {
+            play(layout(&TRIANGLE).with_detours(detours), split_at(&[]), async move |test| {
                 if was_cut {
-                    after(test, |cluster| cluster.partition(1, 2)).await;
+                    after(test, |cluster| cluster.partition(1, 3)).await;
                     test.on(Cluster::heal).await;
                     sleep(3 * SECOND).await;
                 }
                 let crash_at = test.host.now() + 2 * SECOND;
                 serves(test, 1, SECOND).await?;
-                ensure!(test.range_of("k").await?.leader == 3);
+                ensure!(test.range_of("k").await?.leader == 2);
                 sleep(crash_at.saturating_sub(test.host.now())).await;
-                test.on(move |cluster| cluster.crash(3, crash)).await;
+                test.on(move |cluster| cluster.crash(2, crash)).await;
                 result.set(outage(test).await);
                 Ok(())
             });
@@ -188,7 +184,7 @@ fn failover_is_as_fast_as_without_detours_even_if_the_relay_dies_just_after_the_
 #[test]
 fn a_flapping_link_switches_at_most_twice_a_minute() {
     for (down, up) in [(3 * SECOND, 3 * SECOND), (SECOND * 3 / 2, SECOND)] {
-        play(layout(&TRIANGLE), led_in("eu"), async move |test| {
+        play(layout(&TRIANGLE), split_at(&[]), async move |test| {
             test.lead("k", 2).await?;
             let until = test.host.now() + 60 * SECOND;
             let flap = async {
@@ -217,7 +213,7 @@ fn a_flapping_link_switches_at_most_twice_a_minute() {
 #[test]
 fn outages_that_are_shorter_than_a_search_get_a_detour_when_they_repeat() {
     let far = (SECOND / 10, SECOND / 10);
-    play(Layout { far, ..layout(&TRIANGLE) }, led_in("eu"), async |test| {
+    play(Layout { far, ..layout(&TRIANGLE) }, split_at(&[]), async |test| {
         for relay in [None, Some(3)] {
             test.on(|cluster| cluster.hold(1, 2)).await;
             sleep(2 * SECOND).await;
@@ -231,7 +227,7 @@ fn outages_that_are_shorter_than_a_search_get_a_detour_when_they_repeat() {
 
 #[test]
 fn a_node_that_pauses_restarts_or_is_slow_causes_no_switch() {
-    play(layout(&TRIANGLE), led_in("eu"), async |test| {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
         for length in [300, 1_100, 1_400, 3_000].map(Duration::from_millis) {
             let steps: [fn(&mut Cluster); 4] = [
                 |cluster| cluster.crash(2, Crash::Killed),
@@ -335,7 +331,7 @@ fn check_longest_detour(layout: Layout) {
 
 #[test]
 fn a_link_that_drops_large_packets_keeps_its_detour() {
-    play(layout(&TRIANGLE), led_in("eu"), async |test| {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
         test.lead("k", 2).await?;
         test.on(|cluster| cluster.drop_large_packets(1, 2)).await;
         let value: Vec<_> = (0..8_000u32).flat_map(|at| at.wrapping_pow(7).to_be_bytes()).collect();
