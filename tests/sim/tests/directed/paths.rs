@@ -226,6 +226,26 @@ fn outages_that_are_shorter_than_a_search_get_a_detour_when_they_repeat() {
 }
 
 #[test]
+fn connections_that_a_short_cut_has_stalled_are_replaced_without_a_detour() {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
+        test.lead("k", 2).await?;
+        serves(test, 1, SECOND).await?;
+        test.on(|cluster| cluster.partition(1, 2)).await;
+        // The simulated network retransmits nothing, so these requests stall their connections for good.
+        let lost = [put("k", "v"), get("k")].map(|request| test.send(1, Level::Strict, request));
+        let heal = async {
+            sleep(SECOND / 2).await;
+            test.on(Cluster::heal).await;
+            outage(test).await
+        };
+        let (_, took) = futures::future::join(futures::future::join_all(lost), heal).await;
+        ensure!(took < 2 * SECOND, "the lanes waited for their timeout: {took:?}");
+        ensure!(metric(test, 1, "latitude_path_switches_total").await? == 0.0);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_pauses_restarts_or_is_slow_causes_no_switch() {
     play(layout(&TRIANGLE), split_at(&[]), async |test| {
         for length in [300, 1_100, 1_400, 3_000].map(Duration::from_millis) {
