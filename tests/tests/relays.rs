@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 const FLAGS: [&str; 4] = ["--memory", "256MiB", "--detours", "any"];
-/// Below the time after which the target closes a silent connection by itself.
+/// The time limit for the relay to close a tunnel. The target itself closes a silent connection only later.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn peer(net: impl Net, node: &Node) -> PeerClient<Channel> {

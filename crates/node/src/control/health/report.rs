@@ -62,8 +62,8 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
 
 /// The paths that use a relay or fail.
 fn paths(cluster: &Cluster) -> Vec<PeerPath> {
-    // The last replies of a dead node reach all peers within a ping interval and a round trip. That is less than half
-    // of the liveness timeout.
+    // The last replies of a dead node reach all peers within a ping interval and a round trip.
+    // Their sum is less than half of the liveness timeout.
     let long_silence = cluster.liveness_timeout() * 3 / 2;
     let to_wire = |path: PathReport| PeerPath {
         peer: path.peer.0,
