@@ -47,9 +47,11 @@ test("the cluster view has the verdict, the nodes, and the requests to all nodes
 
 test("a new page has the earlier requests, errors and events, and the sizes of keyspaces and ranges", async () => {
   await api("get?level=strict&key=YQ==&keyspace=nowhere");
+  await assert.rejects(cluster.run("txn --if-exists missing --put missing=1"));
   page = await open(browser, ap);
   await shows(row("Requests", "causal"), /[\d.]+ m?s$/);
   await shows(region("Errors"), "KEYSPACE_UNKNOWN");
+  await shows(row("Conflicts", "condition"), /^condition1/);
   await shows(region("Events"), "elected leader of");
   await shows(row("Keyspaces", "shop"), /^shopregisterstrictautomatic3.*B/);
   await region("Keyspaces").getByRole("link", { name: "shop" }).click();

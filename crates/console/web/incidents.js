@@ -1,4 +1,4 @@
-// The errors, events and slow requests of the last hour, from the memory of the nodes.
+// The errors, conflicts, events and slow requests of the last hour, from the memory of the nodes.
 
 import { feed } from "./api.js";
 import { h } from "./dom.js";
@@ -11,11 +11,25 @@ const EVERY_MS = 5000;
 const missingNote = (nodes) => nodes.length > 0 && h("p.stale", {}, `Without those of ${nodeList(nodes)}.`);
 
 export function errors() {
-  const content = loaded(feed("history", {}, EVERY_MS), ({ samples, missing }) => {
+  const content = counts("errors", "No request has failed.");
+  return card("Errors", "In the last hour, without redirects. A client may have retried with success.", content);
+}
+
+export function conflicts() {
+  const content = counts("conflicts", "No request has met a conflict.");
+  return card("Conflicts", "Failed conditions, failed bounds and aborted transactions in the last hour.", content);
+}
+
+/**
+ * @param {"errors" | "conflicts"} series
+ * @param {string} emptyText
+ */
+function counts(series, emptyText) {
+  return loaded(feed("history", {}, EVERY_MS), ({ samples, missing }) => {
     /** @type {Map<string, {total: number, from: number, to: number}>} */
     const reasons = new Map();
     for (const sample of samples) {
-      for (const { reason, count } of sample.errors) {
+      for (const { reason, count } of sample[series]) {
         const { total, from } = reasons.get(reason) ?? { total: 0, from: sample.from_unix_ms };
         reasons.set(reason, { total: total + count, from, to: sample.to_unix_ms });
       }
@@ -25,10 +39,9 @@ export function errors() {
       .map(([reason, { total, from, to }]) => [h("code", {}, reason), number(total), clock(from), clock(to)]);
     return [
       missingNote(missing),
-      rows.length > 0 ? table(["Reason", "#Requests", "#From", "#Until"], rows) : empty("No request has failed."),
+      rows.length > 0 ? table(["Reason", "#Requests", "#From", "#Until"], rows) : empty(emptyText),
     ];
   });
-  return card("Errors", "In the last hour, without redirects. A client may have retried with success.", content);
 }
 
 /**

@@ -54,7 +54,8 @@
 
 /**
  * @typedef {{level: string, writes: boolean, buckets: number[]}} Latencies
- * @typedef {{from_unix_ms: number, to_unix_ms: number, latencies: Latencies[], errors: {reason: string, count: number}[]}} Interval
+ * @typedef {{reason: string, count: number}} Count
+ * @typedef {{from_unix_ms: number, to_unix_ms: number, latencies: Latencies[], errors: Count[], conflicts: Count[]}} Interval
  * @typedef {{unix_ms: number, missing: number[], samples: Interval[]}} History
  */
 

@@ -14,6 +14,7 @@ pub fn history_json(history: &HistoryReply) -> Json {
             "to_unix_ms": sample.to_unix_ms,
             "latencies": sample.latencies.iter().map(latencies_json).collect::<Json>(),
             "errors": sample.errors.iter().map(error).collect::<Json>(),
+            "conflicts": sample.conflicts.iter().map(error).collect::<Json>(),
         })
     };
     json!({

@@ -7,7 +7,7 @@ import { levelChart } from "../charts.js";
 import { h } from "../dom.js";
 import { LEVELS, NONE, count, duration, nodeName, number, sentence, size } from "../format.js";
 import { allSamples, histogram, percentile, reports, samples, total } from "../history.js";
-import { errors, events } from "../incidents.js";
+import { conflicts, errors, events } from "../incidents.js";
 import { backups, consumers, keyspaces } from "../keyspaces.js";
 import { card, command, empty, failure, loaded, missingNodes, note, prose, table } from "../parts.js";
 import { regionsCard } from "../regions.js";
@@ -26,6 +26,7 @@ export function cluster() {
     nodes(joined),
     requests(),
     errors(),
+    conflicts(),
     events("Events", ""),
     events("Slow requests", "slow"),
     keyspaces(),

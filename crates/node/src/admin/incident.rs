@@ -68,7 +68,7 @@ pub(crate) async fn history(
     host.metrics.update_history(host.unix_ms());
     let mut samples = host.metrics.history.samples();
     if !request.latencies {
-        samples.retain(|sample| !sample.errors.is_empty());
+        samples.retain(|sample| !sample.errors.is_empty() || !sample.conflicts.is_empty());
         samples.iter_mut().for_each(|sample| sample.latencies.clear());
     }
     let others = if is_forwarded { Vec::new() } else { cluster.other_nodes() };

@@ -112,6 +112,7 @@ impl Gateway {
         self.host.metrics.observe_reply(labels, &reply, took);
         if !principal.is_node() {
             self.host.metrics.observe_latency(labels, &reply, took);
+            self.host.metrics.observe_conflict(&reply);
         }
         timed.end(started + took, reason.map(|reason| reason.name()));
         reply

@@ -2,6 +2,7 @@
 //!
 //! `docs/reference/metrics.md` lists them all. A name that was released stays.
 
+mod conflicts;
 mod elections;
 pub(crate) mod history;
 mod keyspaces;
@@ -25,6 +26,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use self::conflicts::Conflicts;
 use self::elections::Elections;
 use self::history::History;
 use self::keyspaces::KeyspaceRequests;
@@ -129,6 +131,7 @@ pub(crate) struct Metrics {
     named_fold_bytes: Counter,
     named_folds_refused: Counter,
     elections: Elections,
+    conflicts: Conflicts,
     requests: Family<RequestLabels, Counter>,
     request_seconds: Family<KindLabels, Histogram>,
     entry_operations: Histogram,
@@ -166,6 +169,7 @@ impl Metrics {
             named_fold_bytes: Counter::default(),
             named_folds_refused: Counter::default(),
             elections: Elections::default(),
+            conflicts: Conflicts::default(),
             requests: Family::default(),
             request_seconds: Family::new_with_constructor(latencies),
             entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
@@ -209,6 +213,7 @@ impl Metrics {
             "Times that this node has collected the health reports of all replicas",
             self.health_surveys.clone(),
         );
+        self.conflicts.register(registry);
         self.shedding.register(registry);
         self.traffic.register(registry);
         registry.register(
@@ -381,6 +386,14 @@ impl Metrics {
         self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
         let labels = KindLabels { operation: kind };
         self.request_seconds.get_or_create(&labels).observe(took.as_secs_f64());
+    }
+
+    /// Counts the reply to a client if it reports a conflict.
+    pub(crate) fn observe_conflict(&self, reply: &v1::Reply) {
+        if let Some(cause) = conflicts::cause_of(reply) {
+            self.conflicts.count(cause, 1);
+            self.history.count_conflict(cause);
+        }
     }
 
     /// Counts a successful command of a client in the histograms of the load report.

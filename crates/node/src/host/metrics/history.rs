@@ -23,11 +23,17 @@ struct State {
     counted: Vec<peer::Latencies>,
     /// The errors since then.
     errors: Vec<ErrorCount>,
+    /// The conflicts since then.
+    conflicts: Vec<ErrorCount>,
 }
 
 impl History {
     pub(crate) fn count_error(&self, reason: &str) {
         add_errors(&mut self.0.lock().errors, reason, 1);
+    }
+
+    pub(super) fn count_conflict(&self, cause: &str) {
+        add_errors(&mut self.0.lock().conflicts, cause, 1);
     }
 
     pub(crate) fn samples(&self) -> Vec<HistorySample> {
@@ -46,6 +52,7 @@ impl History {
             to_unix_ms: unix_ms,
             latencies,
             errors: std::mem::take(&mut state.errors),
+            conflicts: std::mem::take(&mut state.conflicts),
         };
         // Samples lie in the future after the clock was set back.
         let kept = unix_ms.saturating_sub(KEPT_MS)..unix_ms + INTERVAL_MS;
@@ -66,6 +73,9 @@ pub(crate) fn add_sample(sum: &mut HistorySample, added: &HistorySample) {
     sum.to_unix_ms = sum.to_unix_ms.max(added.to_unix_ms);
     for error in &added.errors {
         add_errors(&mut sum.errors, &error.reason, error.count);
+    }
+    for conflict in &added.conflicts {
+        add_errors(&mut sum.conflicts, &conflict.reason, conflict.count);
     }
     for added in &added.latencies {
         let labels = (added.level, added.writes);

@@ -57,8 +57,24 @@ fn of_two_transactions_that_insert_into_each_others_span_one_commits() {
         ensure!(result(won)?.applied);
         ensure_refused(&lost, Reason::Conflict)?;
         ensure_failed(script.host.send(3, commit_if(&[&high], vec![add("b", 1)])).await)?;
+        ensure!(!result(script.host.send(1, commit(vec![add("b", -1)])).await)?.applied);
+        ensure_one_conflict_of_each_cause(script).await?;
         ensure_sums(script, &[("b", 0), ("y", 1)]).await
     });
+}
+
+async fn ensure_one_conflict_of_each_cause(script: &Script) -> Result<()> {
+    let admin = script.host.client.admin();
+    let history = admin.history().await?;
+    for (node, cause) in [(1, "bound"), (2, "aborted"), (3, "condition")] {
+        let metrics = admin.diagnose(NodeId(node)).await?.metrics;
+        let series = format!("latitude_conflicts_total{{cause=\"{cause}\"}} 1\n");
+        ensure!(metrics.contains(&series), "n{node} lacks {series}");
+        let conflicts = history.samples.iter().flat_map(|sample| &sample.conflicts);
+        let with_cause = conflicts.filter(|conflict| conflict.reason == cause);
+        ensure!(with_cause.map(|conflict| conflict.count).eq([1]), "{history:?}");
+    }
+    Ok(())
 }
 
 #[test]
