@@ -11,6 +11,7 @@ mod gateway;
 pub(crate) mod keyspace;
 mod limit;
 mod locate;
+pub(crate) mod moment;
 mod refresh;
 pub(crate) mod run;
 pub(crate) mod scan;

@@ -16,7 +16,7 @@
 //!
 //! [`Session`] orders operations across nodes and processes. [`Url`] configures a client from one string.
 //! [`Admin`] manages the cluster. A [`Guard`] holds a lock, a [`Watch`] reports changes, and [`Client::transaction`]
-//! reads and writes any keys atomically.
+//! reads and writes any keys atomically. [`Client::read`] reads any keys at one moment.
 //!
 //! # Guarantees
 //!
@@ -93,4 +93,4 @@ pub use model::session::Session;
 pub use model::typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
 pub use recipes::consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
 pub use recipes::locks::{Guard, Leader, Observer};
-pub use recipes::transaction::Tx;
+pub use recipes::transaction::{Tx, View};

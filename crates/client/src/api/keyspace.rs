@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::api::cache::Cache;
 use crate::api::client::Client;
+use crate::api::moment::Moment;
 use crate::api::run::Call;
 use crate::api::scan::{self, Page, Scan};
 use crate::api::warnings::log_once;
@@ -60,6 +61,9 @@ pub(crate) struct Options {
     /// `None`: the keyspace's default TTL, if it has one.
     ttl: Option<Duration>,
     pub(crate) cache: Option<Arc<Cache>>,
+    /// Set for the reads of a function that runs at one moment.
+    pub(crate) moment: Option<Arc<Moment>>,
+    pub(crate) is_repeatable: bool,
 }
 
 impl Options {
@@ -98,6 +102,8 @@ impl Keyspace {
             pin: None,
             ttl: None,
             cache: None,
+            moment: None,
+            is_repeatable: false,
         };
         Self { client, name: name.into(), options }
     }
@@ -233,6 +239,19 @@ impl Keyspace {
     #[must_use]
     pub fn pinned(mut self) -> Self {
         self.options.pin.get_or_insert_default();
+        self
+    }
+
+    /// Declares that this handle's [transactions](Keyspace::transaction) are safe to repeat, like one that takes the
+    /// next number of a sequence. A function that nests one then runs again after a conflict, and commits it again.
+    #[must_use]
+    pub fn repeatable(mut self) -> Self {
+        self.options.is_repeatable = true;
+        self
+    }
+
+    pub(crate) fn with_moment(mut self, moment: Option<Arc<Moment>>) -> Self {
+        self.options.moment = moment;
         self
     }
 

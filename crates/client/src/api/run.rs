@@ -55,6 +55,7 @@ use self::overdue::Outstanding;
 use self::relay::Relay;
 use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
+use crate::api::moment::Moment;
 use crate::model::session::{Scope, Sent};
 use crate::net::ids::Ticket;
 use crate::net::routes::{Route, Target};
@@ -258,7 +259,10 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Served>> {
-        Box::pin(self.run_with_fallback(call, started, deadline))
+        match &call.keyspace.options().moment {
+            Some(moment) => Box::pin(moment.read(self, call, started, deadline)),
+            None => Box::pin(self.run_with_fallback(call, started, deadline)),
+        }
     }
 
     /// A read falls back on the server, which knows best. A write falls back here, because it needs a new id
@@ -313,7 +317,7 @@ impl Inner {
         }
     }
 
-    async fn run_at_level(
+    pub(super) async fn run_at_level(
         &self,
         call: &Call<'_>,
         started: Instant,
@@ -413,6 +417,10 @@ impl Run<'_> {
                 self.was_refused = !self.call.is_urgent;
             }
         }
+    }
+
+    fn moment(&self) -> Option<&Moment> {
+        self.call.keyspace.options().moment.as_deref()
     }
 
     fn pay_for_retry(&self) -> bool {

@@ -3,7 +3,11 @@
 //! The function takes no locks. Each key that it reads becomes a condition on that key's last change, and its writes
 //! are buffered. One [`Commit`] then sends both. The function runs again only after a failed condition, which proves
 //! that nothing was written.
+//!
+//! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one position
+//! of one log, so that run needs no commit.
 
+mod read;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -12,14 +16,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use latitude_types::{Error, Outcome, Reason, Result};
+use latitude_rpc::ITEMS_MAX;
+use latitude_types::{Error, Level, Outcome, Reason, Result};
 use parking_lot::Mutex;
+use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
+pub use self::read::View;
 use self::scan::Scanned;
 use crate::api::client::Client;
 use crate::api::commit::{Commit, CommitOutcome};
 use crate::api::keyspace::Keyspace;
+use crate::api::moment::Moment;
 use crate::api::transaction::{Transaction, check_count};
 use crate::api::warnings::log_once;
 use crate::model::edit::Edit;
@@ -44,13 +52,14 @@ tokio::task_local! {
 pub struct Tx {
     /// Supplies the session and the timeout for the reads and the commit.
     handle: Keyspace,
+    moment: Option<Arc<Moment>>,
     buffer: Arc<Mutex<Buffer>>,
 }
 
 #[derive(Debug, Default)]
 struct Buffer {
     reads: BTreeMap<Address, TypedValue>,
-    /// One for each key that was read.
+    /// One for each key that was read, unless a scan has returned it.
     conditions: Commit,
     /// The key of each condition.
     checked: Vec<Address>,
@@ -63,7 +72,7 @@ struct Buffer {
     is_closed: bool,
     /// Whether a part of the function was still running then.
     is_unfinished: bool,
-    /// Whether a transaction inside the function has sent writes.
+    /// Whether a transaction inside the function has sent writes that are not safe to repeat.
     has_nested_writes: bool,
 }
 
@@ -93,7 +102,10 @@ impl Client {
     /// runs again after an unknown outcome. If it fails, nothing is written.
     ///
     /// A transaction inside the function commits separately, and cannot write a key that the function has read.
-    /// After its writes, a conflict is an error instead of another run.
+    /// After its writes, a conflict is an error instead of another run, unless it is
+    /// [repeatable](Keyspace::repeatable).
+    ///
+    /// For a function that never writes, use [`Client::read`].
     ///
     /// ```no_run
     /// # async fn example(client: latitude_client::Client) -> latitude_client::Result<()> {
@@ -140,32 +152,37 @@ impl Keyspace {
         // Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
         let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
         let enclosing = RUNNING.try_with(Vec::clone).unwrap_or_default();
+        let mut moment: Option<Arc<Moment>> = None;
         loop {
-            let tx = Tx { handle: self.clone(), buffer: Arc::default() };
-            let mut running = enclosing.clone();
-            running.push(tx.clone());
-            let result = RUNNING.scope(running, function(tx.clone())).await;
+            let tx = Tx::new(self, moment.clone());
+            let result = tx.enclose(function(tx.clone())).await;
             let buffer = tx.close().await;
+            if result.is_ok() {
+                buffer.check_finished()?;
+            }
+            let only_reads = buffer.writes.is_empty();
+            if only_reads && moment.as_ref().is_some_and(|moment| !moment.is_lost()) {
+                return result;
+            }
             let changed = match result.is_ok() {
                 true => buffer.commit(self, &enclosing).await?,
                 false => buffer.validate(self).await?,
             };
             let Some(changed) = changed else { return result };
-            if buffer.has_nested_writes {
-                let message = format!(
-                    "{changed} has changed, and another run would repeat the writes of a nested transaction, which \
-                     stay: pass `tx` on instead of nesting"
-                );
-                return Err(Error::new(Reason::ArgumentInvalid, message).into());
-            }
+            buffer.check_repeatable(&changed)?;
             if !self.client().pause_after(conflicts, Duration::ZERO, deadline).await {
+                let advice = match only_reads {
+                    true => "use `read`, which has no conflicts",
+                    false => "retry, or use a bounded add, which needs no read",
+                };
                 let message = format!(
-                    "other writes changed a key during every run of the transaction, last {changed}: retry, or use \
-                     a bounded add, which needs no read"
+                    "other writes changed a key during every run of the transaction, last {changed}: {advice}"
                 );
                 return Err(Error::new(Reason::DeadlineExceeded, message).into());
             }
             conflicts += 1;
+            // The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+            moment = (only_reads && moment.is_none()).then(|| Arc::new(Moment::optional()));
         }
     }
 }
@@ -187,7 +204,7 @@ impl Tx {
         }
     }
 
-    /// Reads keys of any type with one request for every 128. Later reads of these keys need no request. Only a
+    /// Reads keys of any type in parallel. A value that an earlier read or scan has returned needs no request. Only a
     /// register can be read after this transaction has written it.
     pub async fn get_many(
         &self,
@@ -198,13 +215,16 @@ impl Tx {
         let _reading = Reading::begin(&self.buffer)?;
         self.handle.client().check_same_cluster(keyspace.client()).await?;
         let unread = self.buffer.lock().unread(&addresses);
-        let reader = self.handle.strict_in(keyspace.full_name());
-        if !unread.is_empty() {
+        let (reader, mut states) = (self.reader(keyspace), Vec::new());
+        if !unread.is_empty() && self.has_commit() {
             check_count(unread.len())?;
         }
-        let reads: Vec<_> =
-            unread.chunks(KEYS_MAX).map(|keys| reader.get_states(keys.to_vec())).collect();
-        let states = try_join_all(reads).await?.into_iter().flat_map(|answer| answer.value);
+        for round in unread.chunks(ITEMS_MAX) {
+            let reads: Vec<_> =
+                round.chunks(KEYS_MAX).map(|keys| reader.get_states(keys.to_vec())).collect();
+            let answers = try_join_all(reads).await?;
+            states.extend(answers.into_iter().flat_map(|answer| answer.value));
+        }
         let mut buffer = self.buffer.lock();
         buffer.check_open()?;
         for (key, state) in unread.iter().zip(states) {
@@ -269,6 +289,31 @@ impl Tx {
         self.buffer.lock().insert(key, Write { keyspace, part, register: None });
     }
 
+    fn new(handle: &Keyspace, moment: Option<Arc<Moment>>) -> Self {
+        Self { handle: handle.clone(), moment, buffer: Arc::default() }
+    }
+
+    /// False inside a [`View`].
+    fn has_commit(&self) -> bool {
+        self.moment.as_ref().is_none_or(|moment| !moment.is_required)
+    }
+
+    /// The handle for this run's reads in a keyspace.
+    fn reader(&self, keyspace: &Keyspace) -> Keyspace {
+        let level = self.moment.as_ref().map_or(Level::Strict, |moment| moment.level);
+        self.handle
+            .strict_in(keyspace.full_name())
+            .with_level(level)
+            .with_moment(self.moment.clone())
+    }
+
+    /// Makes this run visible to the transactions that its function starts.
+    fn enclose<F: Future>(&self, function: F) -> TaskLocalFuture<Vec<Self>, F> {
+        let mut running = RUNNING.try_with(Vec::clone).unwrap_or_default();
+        running.push(self.clone());
+        RUNNING.scope(running, function)
+    }
+
     /// Ends the run, and returns its reads and writes.
     async fn close(self) -> Buffer {
         self.buffer.lock().close();
@@ -309,6 +354,25 @@ impl Buffer {
         if self.is_closed { Err(Error::new(Reason::ArgumentInvalid, USED_LATE)) } else { Ok(()) }
     }
 
+    fn check_finished(&self) -> Result<()> {
+        if self.is_unfinished {
+            Err(Error::new(Reason::ArgumentInvalid, USED_LATE))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_repeatable(&self, changed: &str) -> Result<()> {
+        if !self.has_nested_writes {
+            return Ok(());
+        }
+        let message = format!(
+            "{changed} has changed, and another run would repeat the writes of a nested transaction, which stay: pass \
+             `tx` on instead of nesting, or nest on a `repeatable()` handle if repeating is safe"
+        );
+        Err(Error::new(Reason::ArgumentInvalid, message))
+    }
+
     fn unread(&self, addresses: &[Address]) -> Vec<Bytes> {
         let unread = addresses.iter().filter(|address| !self.reads.contains_key(address));
         unread.map(|address| address.key.clone()).collect()
@@ -342,13 +406,10 @@ impl Buffer {
 
     /// Applies the writes, or else names a key or a span that has changed since it was read.
     async fn commit(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<Option<String>> {
-        if self.is_unfinished {
-            return Err(Error::new(Reason::ArgumentInvalid, USED_LATE));
-        }
         if self.writes.is_empty() {
             return self.validate(handle).await;
         }
-        self.announce_writes(handle.client(), enclosing)?;
+        self.announce_writes(handle, enclosing)?;
         let error = match self.to_commit() {
             Ok(commit) => match handle.commit(commit).await?.value {
                 CommitOutcome::OutOfBounds { write } => self.out_of_bounds(write),
@@ -361,8 +422,11 @@ impl Buffer {
     }
 
     /// Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict.
-    fn announce_writes(&self, client: &Client, enclosing: &[Tx]) -> Result<()> {
-        for outer in enclosing.iter().filter(|outer| outer.handle.client().shares_cluster(client)) {
+    fn announce_writes(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<()> {
+        let may_conflict = |outer: &&Tx| {
+            outer.has_commit() && outer.handle.client().shares_cluster(handle.client())
+        };
+        for outer in enclosing.iter().filter(may_conflict) {
             let outer = outer.buffer.lock();
             if let Some(address) = self.writes.keys().find(|address| outer.has_read(address)) {
                 let message = format!(
@@ -372,6 +436,13 @@ impl Buffer {
             }
         }
         for outer in enclosing {
+            // The later reads of a transaction must see these writes.
+            if let Some(moment) = &outer.moment {
+                moment.abandon();
+            }
+            if handle.options().is_repeatable {
+                continue;
+            }
             log_once(
                 "a nested transaction commits separately from the outer one: pass `tx` on instead",
             );

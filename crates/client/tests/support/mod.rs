@@ -548,6 +548,7 @@ impl FakeNode {
                 clock: clock.0,
                 token: if continued { token_after(&command, clock, node) } else { Bytes::new() },
                 receipt: reported.then_some(receipt),
+                moment: None,
                 result: Some(result),
             }
         };

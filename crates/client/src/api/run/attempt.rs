@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Next, Place, Relay, Run, Served};
 use crate::api::client::IntoRead;
+use crate::api::moment::Moment;
 use crate::model::receipt::ReceiptDetail;
 use crate::model::session::{Sent, Session};
 use crate::net::ids::Ticket;
@@ -179,6 +180,7 @@ impl Run<'_> {
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some(operation),
             ttl_ms: self.call.ttl_ms,
+            moment: self.moment().map(Moment::opaque),
         }
     }
 
@@ -239,6 +241,9 @@ impl Run<'_> {
                 if pinned.is_some_and(|pinned| pinned != route.keyspace) {
                     self.unknown = self.call.write;
                     return Err((self.keyspace_changed(), place));
+                }
+                if let Some(moment) = self.moment() {
+                    moment.note_node(node);
                 }
                 let not_closed = reply.receipt.as_ref().is_some_and(|receipt| receipt.not_closed);
                 if options.receipt == ReceiptDetail::None {

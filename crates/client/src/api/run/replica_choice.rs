@@ -46,7 +46,7 @@ impl Run<'_> {
     pub(super) fn wants_leader(&self, route: &Route) -> bool {
         let level = self.call.keyspace.options().level.or(route.default_level);
         match level {
-            None | Some(Level::Strict) => true,
+            None | Some(Level::Strict) => self.moment().is_none(),
             Some(level) => self.call.conditional || self.call.write && level.writes_through_log(),
         }
     }
@@ -68,7 +68,7 @@ impl Run<'_> {
         let preferred = route.replicas.first().copied().filter(|_| !self.may_fall_back);
         let leader = route.leader.or(preferred);
         let leader = leader.filter(|_| self.wants_leader(route));
-        let leads = |node: NodeId| leader == Some(node);
+        let favourite = leader.or_else(|| self.moment()?.node());
         // The common case, and cheaper than comparing distances.
         if let Some(node) = leader.filter(|node| !self.tried.contains(node))
             && !self.client.distance(node).suspect
@@ -77,7 +77,7 @@ impl Run<'_> {
         }
         let nearest = self.untried(route).min_by_key(|node| {
             let distance = self.rank(*node);
-            (distance.suspect, !leads(*node), distance)
+            (distance.suspect, favourite != Some(*node), distance)
         });
         let node = nearest.expect("a route has replicas");
         let forward =

@@ -33,6 +33,10 @@ impl Run<'_> {
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && !self.is_unanswered(&error);
         self.token_accepted |= answered && error.reason != Reason::TokenFromFuture;
+        // A conflict advises a new id, so it must not appear in the error of a write that may have taken effect.
+        if error.reason == Reason::Conflict {
+            return step;
+        }
         // A node that only ran out of its share of the time adds nothing to an earlier explanation.
         if answered && (self.reported.is_none() || error.kind() != Kind::Deadline) {
             self.reported = Some((error.clone(), place.to_string()));

@@ -90,10 +90,11 @@ impl Link {
         deadline: Instant,
     ) -> Result<Flight> {
         let data = command.operation.as_ref().map_or(0, |operation| operation.traits().data_len);
-        let v1::Command { keyspace, token, request_id, traceparent, .. } = &command;
+        let v1::Command { keyspace, token, request_id, traceparent, moment, .. } = &command;
         let size = data
             + keyspace.len()
             + token.len()
+            + moment.as_deref().map_or(0, <[u8]>::len)
             + request_id.len()
             + traceparent.len()
             + COMMAND_OVERHEAD;

@@ -57,19 +57,19 @@ impl Tx {
     pub async fn scan(&self, keyspace: &Keyspace, scan: Scan) -> Result<Vec<Entry>> {
         let _reading = Reading::begin(&self.buffer)?;
         if scan.has_filter() {
-            let message =
-                "a scan in a transaction cannot have a filter: filter its entries instead";
+            let message = "a scan in a function cannot have a filter: filter its entries instead";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         let Some(scan) = scan.narrowed()? else { return Ok(Vec::new()) };
-        let own = self.buffer.lock().writes_in(keyspace.full_name(), &scan.key_span()?)?;
+        let own = self.buffer.lock().writes_in(keyspace, &scan)?;
         self.handle.client().check_same_cluster(keyspace.client()).await?;
 
         // Each buffered delete hides at most one stored row, so this many rows fill the limit.
         let limit = scan.row_limit().unwrap_or(usize::MAX);
         let wanted = limit.saturating_add(own.iter().filter(|(_, value)| value.is_none()).count());
-        let reader = self.handle.strict_in(keyspace.full_name()).pinned();
-        let (stored, spans) = Box::pin(read_stored(&reader, &scan, wanted)).await?;
+        let reader = self.reader(keyspace).pinned();
+        let kind = if self.has_commit() { PartKind::Marked } else { PartKind::Ordinary };
+        let (stored, spans) = Box::pin(read_stored(&reader, &scan, kind, wanted)).await?;
         if let Some((key, _)) = own.first() {
             let sample = stored.first().filter(|_| scan.has_values());
             Box::pin(check_register(&reader, key, sample)).await?;
@@ -89,6 +89,9 @@ impl Tx {
                 buffer.require(Scanned { keys, ..span });
             }
         }
+        if scan.has_values() {
+            buffer.remember(keyspace, &entries);
+        }
         Ok(entries)
     }
 }
@@ -97,14 +100,14 @@ impl Tx {
 async fn read_stored(
     reader: &Keyspace,
     scan: &Scan,
+    kind: PartKind,
     wanted: usize,
 ) -> Result<(Vec<Entry>, Vec<Scanned>)> {
     let (mut entries, mut spans, mut bytes) = (Vec::new(), Vec::new(), 0);
     let mut next = Some(scan.clone());
     while let Some(rest) = next.filter(|_| entries.len() < wanted) {
         let rows = wanted.min(ROWS_MAX + 1) - entries.len();
-        let (_, page, following) =
-            rest.read_part(reader, PartKind::Marked, rows, None, Instant::now()).await?;
+        let (_, page, following) = rest.read_part(reader, kind, rows, None, Instant::now()).await?;
         if following.as_ref() == Some(&rest) {
             return Err(unexpected_reply("scan", false));
         }
@@ -139,7 +142,10 @@ fn check_size(rows: usize, bytes: usize) -> Result<()> {
 async fn check_register(reader: &Keyspace, key: &Bytes, sample: Option<&Entry>) -> Result<()> {
     let is_register = match sample {
         Some(entry) => entry.bytes().is_some(),
-        None => matches!(reader.get_state(key).await?.value.held.value, TypedValue::Register(_)),
+        None => {
+            let states = reader.get_states([key.clone()]).await?.value;
+            matches!(states[0].held.value, TypedValue::Register(_))
+        }
     };
     if is_register { Ok(()) } else { Err(Address::new(reader, key).read_after_write()) }
 }
@@ -174,17 +180,35 @@ fn keys_up_to(key: &[u8], scan: &Scan) -> KeySpan {
 }
 
 impl Buffer {
-    fn writes_in(&self, keyspace: &str, keys: &KeySpan) -> Result<OwnWrites> {
-        let inside = self
+    /// The writes that can affect the result of a scan. Once puts fill its limit, further ones cannot.
+    fn writes_in(&self, keyspace: &Keyspace, scan: &Scan) -> Result<OwnWrites> {
+        let (name, keys) = (keyspace.full_name(), scan.key_span()?);
+        let mut inside = self
             .writes
             .iter()
-            .filter(|(address, _)| address.keyspace == keyspace && keys.contains(&address.key));
-        inside
-            .map(|(address, write)| match &write.register {
-                Some(TypedValue::Register(value)) => Ok((address.key.clone(), value.clone())),
-                _ => Err(address.read_after_write()),
-            })
-            .collect()
+            .filter(|(address, _)| address.keyspace == name && keys.contains(&address.key));
+        let (mut own, mut puts) = (Vec::new(), 0);
+        while Some(puts) != scan.row_limit() {
+            let next = if scan.is_reverse() { inside.next_back() } else { inside.next() };
+            let Some((address, write)) = next else { break };
+            let Some(TypedValue::Register(value)) = &write.register else {
+                return Err(address.read_after_write());
+            };
+            puts += usize::from(value.is_some());
+            own.push((address.key.clone(), value.clone()));
+        }
+        Ok(own)
+    }
+
+    /// Keeps the values that a scan returns for later reads. The conditions on its spans protect them.
+    fn remember(&mut self, keyspace: &Keyspace, entries: &[Entry]) {
+        for entry in entries {
+            let address = Address::new(keyspace, &entry.key);
+            self.reads.entry(address).or_insert_with(|| match &entry.value {
+                EntryValue::Register(bytes) => TypedValue::Register(Some(bytes.clone())),
+                EntryValue::Typed(typed) => typed.clone(),
+            });
+        }
     }
 
     /// Adds a condition, unless an earlier one implies it. So a repeated scan does not count against the limits.
