@@ -159,6 +159,7 @@ impl Rust {
             }
             "commit" => transactions::commit(&keys, list(args)).await?,
             "transaction" => Box::pin(transactions::transaction(&keys, list(args))).await,
+            "read" => Box::pin(transactions::read(&keys, list(args))).await,
             "take" => {
                 let (count, per) = (args[1].as_u64().unwrap_or(0), args[2].as_u64().unwrap_or(1));
                 let rate = Rate::new(count, Duration::from_secs(per), count)?;

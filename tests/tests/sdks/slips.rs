@@ -134,7 +134,7 @@ async fn nested_writes_are_not_repeated(keys: &Keyspace) -> Result<()> {
         }))
     };
     refused(nest("never", "never").await, "the outer one has read")?;
-    refused(nest("hot", "log").await, "would repeat")?;
+    refused(nest("hot", "log").await, "`repeatable()`")?;
     nest("cold", "log").await?;
     ensure!(keys.get("log").await?.value.context("no log")?.bytes == "xx");
     Ok(())
@@ -143,6 +143,7 @@ async fn nested_writes_are_not_repeated(keys: &Keyspace) -> Result<()> {
 async fn a_lost_transaction_names_the_key(keys: &Keyspace) -> Result<()> {
     let function = |tx: Tx| async move {
         tx.get_many(keys, ["warm", "hot"]).await?;
+        tx.put(keys, "never", "v");
         keys.put("hot", "v").await.map(drop)
     };
     let hasty = keys.clone().with_timeout(Duration::from_secs(3));

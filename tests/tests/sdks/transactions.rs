@@ -1,13 +1,15 @@
 //! Transactions on any keys in every SDK, on one node.
 //!
 //! Each argument of `commit` has a keyspace, conditions, writes and optionally the TTL of the keyspace's handle. Each
-//! argument of `transaction` is a step of its function, with a keyspace, a key and a value:
+//! argument of `transaction` or `read` is a step of its function, with a keyspace, a key and a value:
 //!
 //! - `get`, `get_json` and `counter` add a value to the function's result, and `get_many` the number of its results.
 //!   `scan` has options as its value, and adds its rows as `key=value key=value`.
 //! - `put`, `put_json`, `delete` and `add` write, and the sum must not become negative. `append` reads and writes.
-//! - `interfere` writes outside the transaction, in the first run only. `throw` fails with `INTERNAL`.
-//! - `nest` puts in a nested transaction.
+//!   `put_later` puts from the second run on.
+//! - `interfere` writes outside the transaction in the first run, and `disturb` in every run.
+//! - `throw` fails with `INTERNAL`. `try_get` reads, and ignores the value or the error.
+//! - `nest` and `nest_repeatable` put in a nested transaction.
 
 use anyhow::{Result, ensure};
 use futures::future::{join_all, try_join_all};
@@ -50,6 +52,7 @@ async fn check(sdk: Sdk, url: &str) -> Result<()> {
     run_script(sdk, &adapter, include_str!("transactions.json")).await?;
     let (orders, stock) = (sdk.own("orders"), sdk.own("stock"));
     reads_count_towards_the_limit(&adapter, &orders).await?;
+    scans_within_an_earlier_one_do_not_count(&adapter, &orders).await?;
     concurrent_functions_lose_no_update(&adapter, &orders, &stock).await
 }
 
@@ -61,7 +64,22 @@ async fn reads_count_towards_the_limit(adapter: &Adapter, orders: &str) -> Resul
         let call = json!({"op": "transaction", "args": steps});
         adapter.expect(call, json!({"result": result})).await?;
     }
-    Ok(())
+    let keys: Vec<_> = (0..1025).map(|key| format!("many/{key}")).collect();
+    let call = json!({"op": "read", "args": [["get_many", orders, keys]]});
+    adapter.expect(call, json!({"result": [1025]})).await.map(drop)
+}
+
+/// The function reads the last row and appends one. Its writes leave room for only one condition.
+async fn scans_within_an_earlier_one_do_not_count(adapter: &Adapter, orders: &str) -> Result<()> {
+    let mut steps = Vec::new();
+    for line in 0..1023 {
+        if line < 3 {
+            steps.push(json!(["scan", orders, "line/", {"limit": 1, "reverse": true}]));
+        }
+        steps.push(json!(["put", orders, format!("line/{line}"), "v"]));
+    }
+    let call = json!({"op": "transaction", "args": steps});
+    adapter.expect(call, json!({"result": ["", "line/0=v", "line/1=v"]})).await.map(drop)
 }
 
 async fn concurrent_functions_lose_no_update(

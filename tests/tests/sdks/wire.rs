@@ -2,6 +2,7 @@
 
 mod home;
 mod load;
+mod moments;
 mod not_closed;
 mod recovery;
 mod transactions;

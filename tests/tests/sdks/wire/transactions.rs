@@ -12,7 +12,7 @@ use super::{CLOCK, Operation, Scene, Sent, version};
 
 impl Scene {
     /// Serves the joins and reads before the next commit, which must have this many writes.
-    async fn next_commit(&mut self, writes: usize) -> Result<Sent> {
+    pub(super) async fn next_commit(&mut self, writes: usize) -> Result<Sent> {
         loop {
             let sent = self.next().await?;
             match &sent.command.operation {
@@ -31,7 +31,7 @@ impl Scene {
 }
 
 impl Sent {
-    fn decide(&self, failed: Option<Failed>) {
+    pub(super) fn decide(&self, failed: Option<Failed>) {
         let applied = failed.is_none();
         let result = v1::CommitResult { applied, version: applied.then(version), failed };
         self.reply(CLOCK, "", v1::reply::Result::Commit(result));
@@ -131,6 +131,33 @@ async fn a_transaction_is_applied_at_most_once() -> Result<()> {
         a_function_without_writes_has_a_known_outcome(&mut scene).await?;
         an_older_node_leaves_no_scan_unprotected(&mut scene).await?;
         an_unknown_outcome_ends_the_transaction(&mut scene).await
+    })
+    .await
+}
+
+/// The first attempt is aborted, and the second has no reply before the timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_outcome_is_not_reported_as_an_earlier_conflict() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    in_every_sdk(async |mut scene| {
+        let commit =
+            json!({"op": "commit", "args": [["orders", [], [["put", "k", "v"]]]], "timeout": 0.8});
+        let (mut call, mut attempts) = (Box::pin(scene.adapter.call(commit)), Vec::new());
+        let result = loop {
+            tokio::select! {
+                result = &mut call => break result?,
+                sent = scene.next_commit(1) => attempts.push(sent?),
+            }
+            if let [first] = &attempts[..] {
+                first.fail(Code::Unavailable, "CONFLICT", NotApplied);
+            }
+        };
+        // A busy machine may have no time for a second attempt.
+        ensure!(
+            attempts.len() < 2 || (result["unknown"] == true && result["error"] != "CONFLICT"),
+            "{result}"
+        );
+        Ok(())
     })
     .await
 }
