@@ -156,11 +156,17 @@ impl Cluster {
 
     /// Keeps one node from connecting to another, and resets their connections. The other node can reconnect.
     pub fn add_firewall(&mut self, from: u32, to: u32) {
+        self.block_new_connections(from, to);
+        let (from, to) = (self.host(from), self.host(to));
+        self.reset_hosts(&from, &to);
+        self.reset_hosts(&to, &from);
+    }
+
+    /// Adds a firewall that leaves open connections alone.
+    pub fn block_new_connections(&mut self, from: u32, to: u32) {
         let (from, to) = (self.host(from), self.host(to));
         self.fault("firewall", json!({ "from": &*from, "to": &*to }));
         self.links.add_firewall(&from, &to);
-        self.reset_hosts(&from, &to);
-        self.reset_hosts(&to, &from);
     }
 
     /// Lets all nodes connect again.

@@ -182,6 +182,25 @@ fn failover_is_as_fast_as_without_detours_even_if_the_relay_dies_just_after_the_
 }
 
 #[test]
+fn an_election_needs_no_new_connection_if_the_relay_dies_just_after_the_heal() {
+    play(layout(&TRIANGLE), split_at(&[]), async |test| {
+        test.lead("k", 2).await?;
+        after(test, |cluster| cluster.partition(1, 3)).await;
+        after(test, Cluster::heal).await;
+        expect_relay(test, 3, Some(2)).await?;
+        after(test, |cluster| {
+            cluster.block_new_connections(1, 3);
+            cluster.block_new_connections(3, 1);
+            cluster.crash(2, Crash::Killed);
+        })
+        .await;
+        test.send(1, Level::Strict, get("k")).await?;
+        test.on(Cluster::remove_firewalls).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_flapping_link_switches_at_most_twice_a_minute() {
     for (down, up) in [(3 * SECOND, 3 * SECOND), (SECOND * 3 / 2, SECOND)] {
         play(layout(&TRIANGLE), split_at(&[]), async move |test| {

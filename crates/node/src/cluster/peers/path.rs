@@ -66,6 +66,8 @@ pub(super) struct Path {
     search: Option<(Search, DropGuard)>,
     trial: Option<DropGuard>,
     probes: Option<DropGuard>,
+    /// Direct connections for the end of a detour. If the relay dies, an election need not wait for their handshakes.
+    standby: Option<(Instant, Route)>,
     /// The log has the reason why the current fault has no detour.
     is_explained: bool,
 }
@@ -241,6 +243,7 @@ impl Peers {
                 search: None,
                 trial: None,
                 probes: None,
+                standby: None,
                 is_explained: false,
             })
         })
@@ -278,6 +281,13 @@ impl Peers {
         if path.rule.wants_probes() != path.probes.is_some() {
             let start = || self.spawn_guarded("path probes", self.clone().run_probes(peer));
             path.probes = path.rule.wants_probes().then(start);
+        }
+        if path.rule.standby() != path.standby.as_ref().map(|(since, _)| *since) {
+            path.standby = path.rule.standby().map(|since| {
+                let route = self.direct_route();
+                self.dial_ahead(peer, &route);
+                (since, route)
+            });
         }
     }
 
@@ -330,13 +340,10 @@ impl Peers {
     }
 
     fn end_detour(&self, peer: NodeId, path: &mut Path, cause: Return) {
-        let route = self.direct_route();
-        if cause == Return::Healed {
-            // The handshakes overlap with the last calls in the tunnel.
-            self.dial_ahead(peer, &route);
-            self.switch(peer, path, route);
-        } else {
-            self.switch(peer, path, route).closed.cancel();
+        let route = path.standby.take().map_or_else(|| self.direct_route(), |(_, route)| route);
+        let tunnel = self.switch(peer, path, route);
+        if cause != Return::Healed {
+            tunnel.closed.cancel();
         }
         let reason = match cause {
             Return::Healed => "the direct link works again",

@@ -8,7 +8,7 @@
 //!     └───────── the tunnel fails, or the probes pass for long enough ──┘
 //! ```
 //!
-//! After each input, the driver runs the search, the trial and the probes that the rule wants, and stops all others.
+//! After each input, the driver runs the search, trial, probes and standby that the rule wants, and stops all others.
 
 #[cfg(test)]
 mod tests;
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use latitude_types::NodeId;
 use tokio::time::Instant;
+
+use crate::cluster::liveness::SUSPECT_AFTER;
 
 /// A working path delivers a reply in each ping interval, whatever its length. This is two intervals.
 pub(super) const QUIET_AFTER: Duration = Duration::from_millis(500);
@@ -31,6 +33,8 @@ const TRIAL_TIME: Duration = Duration::from_secs(6);
 const STEADY_AFTER: Duration = Duration::from_secs(3);
 /// The first and the longest time for which probes must pass before a return.
 const RETURN_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// Standby connections are replaced at this age, well before the peer closes them for their silence.
+const STANDBY_AGE: Duration = Duration::from_secs(15);
 /// A fault this soon after a return doubles that time.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
 /// A tunnel whose pings pass ends if other lanes fail twice, with a time in this range between the failures. A burst of
@@ -179,6 +183,13 @@ impl Rule {
         self.trial_until.is_some_and(|until| self.last_tick < until)
     }
 
+    /// Set while direct connections should stand by for the end of the detour. A new value asks for new ones.
+    pub(super) fn standby(&self) -> Option<Instant> {
+        let Probes::PassingSince(since) = self.probes else { return None };
+        let renewals = (self.last_tick - since).div_duration_f64(STANDBY_AGE) as u32;
+        Some(since + renewals * STANDBY_AGE)
+    }
+
     pub(super) fn have_probes_just_failed(&self) -> bool {
         match self.probes {
             Probes::PassingSince(since) => self.last_tick < since + STEADY_AFTER,
@@ -249,7 +260,8 @@ impl Rule {
         self.is_fallback &= !has_replied_after(self.since);
         let silence = now - evidence.last_reply.unwrap_or(self.since).max(self.since);
         let is_silent = self.is_fallback || silence > evidence.silence_limit;
-        if is_silent {
+        // Retransmitted pings raise the measured round trip, and with it the silence limit. That must not hide a flap.
+        if is_silent || silence > SUSPECT_AFTER {
             let may_flap = !evidence.is_disconnected && !self.is_fallback;
             self.silent_after = evidence.last_reply.filter(|_| may_flap);
         } else if self.silent_after.take().is_some_and(|reply| now - reply <= TRIAL_TIME) {
@@ -282,6 +294,10 @@ impl Rule {
     pub(super) fn on_search_failed(&mut self, now: Instant, why: Option<NoDetour>) {
         self.end_search(now);
         self.no_detour = why;
+        // The link is back, but the open connections may miss every short interval in which it works.
+        if why.is_none() && self.silent_after.is_some_and(|reply| now - reply <= TRIAL_TIME) {
+            self.trial_until = Some(now + TRIAL_TIME);
+        }
     }
 
     /// Starts a detour, because only the tunnel through `relay` has answered.

@@ -163,7 +163,7 @@ fn only_a_padded_reply_clears_a_path_on_which_a_lane_has_stalled() {
 #[test]
 fn only_a_short_silence_of_a_running_peer_starts_a_trial() {
     for (silent, is_disconnected, trial) in
-        [(4, false, 0), (5, false, 24), (23, false, 24), (24, false, 0), (5, true, 0)]
+        [(3, false, 0), (4, false, 24), (23, false, 24), (24, false, 0), (5, true, 0)]
     {
         let mut link = Link::new();
         link.reply();
@@ -175,6 +175,34 @@ fn only_a_short_silence_of_a_running_peer_starts_a_trial() {
             assert_eq!(link.rule.wants_trial(), tick < trial, "{silent}, {tick}");
         }
     }
+}
+
+#[test]
+fn a_search_that_ends_with_a_direct_answer_starts_a_trial_while_the_lanes_are_silent() {
+    for (why, wants_trial) in [(None, true), (Some(NoDetour::NoRelay), false)] {
+        let mut link = Link::new();
+        link.reply();
+        link.ticks_until_search();
+        link.rule.on_search_failed(link.now, why);
+        assert_eq!(link.rule.wants_trial(), wants_trial);
+    }
+}
+
+#[test]
+fn fresh_connections_stand_by_while_the_probes_pass() {
+    let mut link = Link::detoured();
+    link.seconds_until_return();
+    assert_eq!(link.rule.standby(), None);
+    link.detour();
+    link.probe(true);
+    let first = link.rule.standby().unwrap();
+    for second in 1..18 {
+        link.probe(true);
+        assert_eq!(link.rule.standby(), Some(first + second / 15 * STANDBY_AGE));
+    }
+    link.probe(false);
+    assert_eq!(link.rule.standby(), None);
+    assert!(2 * STANDBY_AGE <= latitude_rpc::net::SILENCE_TIMEOUT);
 }
 
 #[test]
