@@ -1,6 +1,6 @@
 //! The checkpoint: the journal position up to which RocksDB's files contain every batch.
 //!
-//! Each batch writes its position to one row of the column family `default`, and RocksDB flushes all families
+//! Each write to RocksDB puts its position in one row of the column family `default`, and RocksDB flushes all families
 //! atomically.
 //!
 //! HAZARD: a flush must not get ahead of the journal, or a crash leaves pointers to values that were never
@@ -55,7 +55,7 @@ pub(crate) fn flushed(db: &DB) -> Result<Option<Position>> {
     read(db, ReadTier::Persisted)
 }
 
-/// The position after the last batch that readers see. Reading it runs the merge operator, and so syncs the journal.
+/// The position after the last batch in RocksDB. Reading it runs the merge operator, and so syncs the journal.
 pub(crate) fn newest(db: &DB) -> Result<Option<Position>> {
     read(db, ReadTier::All)
 }

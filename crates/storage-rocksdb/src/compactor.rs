@@ -170,6 +170,10 @@ impl Compactor {
 
     /// Compacts the files that are worth it, on a disk with `free` free bytes.
     pub(crate) fn compact(&self, free: u64) {
+        // A compaction frees a row only if RocksDB has its tombstone.
+        if !self.store.try_drain() {
+            return;
+        }
         let freed = {
             let mut state = self.state.lock();
             if !std::mem::take(&mut state.needs_round) {

@@ -6,6 +6,7 @@ use rocksdb::{
     ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions,
 };
 
+use crate::buffer::{Content, Generation};
 use crate::checkpoint;
 use crate::journal::{Pointer, Position, Stored};
 use crate::options::is_transient;
@@ -34,6 +35,24 @@ pub(crate) fn writes(
     pointers: &[Option<Pointer>],
 ) -> WriteBatch {
     Conversion::begin(db, batch, pointers).finish(end, pointers)
+}
+
+/// Converts a sealed generation to a RocksDB batch, with one version of each row and one checkpoint.
+pub(crate) fn drained(db: &DB, generation: &Generation) -> WriteBatch {
+    let mut writes = WriteBatch::with_capacity_bytes(FIXED_LEN + generation.bytes());
+    for column in Column::ALL {
+        let family = family(db, column);
+        generation.for_each(column, |key, content| match content {
+            Content::Pointer(pointer) => writes.put_cf(family, key, pointer.encode()),
+            Content::Value(value) if is_transient(column) => {
+                writes.put_cf(family, key, Stored::inline(value));
+            }
+            Content::Value(value) => writes.put_cf(family, key, value),
+            Content::Deleted => writes.delete_cf(family, key),
+        });
+    }
+    checkpoint::stage(generation.end, &mut writes);
+    writes
 }
 
 /// A batch that is partly converted to a RocksDB batch. The writes of each column keep their order.
@@ -119,7 +138,7 @@ pub(crate) fn read_options(tier: Tier) -> ReadOptions {
 pub(crate) struct Cursor<'a> {
     /// `None`: the span is empty.
     rows: Option<DBRawIterator<'a>>,
-    reverse: bool,
+    pub(crate) reverse: bool,
 }
 
 impl<'a> Cursor<'a> {

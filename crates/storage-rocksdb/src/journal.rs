@@ -6,8 +6,8 @@
 //!                                    └─abort          a value can be read by its pointer from `prepare` on
 //! ```
 //!
-//! A record is pending while RocksDB writes the batch: readers may already follow its pointers, and RocksDB
-//! may still reject it. This module does not depend on RocksDB.
+//! The record of a batch that bypasses the row buffer is pending while RocksDB writes it: readers may already follow its
+//! pointers, and RocksDB may still reject it. This module does not depend on RocksDB.
 
 mod draft;
 mod packed;

@@ -30,6 +30,8 @@ pub struct Options {
     /// The memtable size of a busy column (log, base), in bytes. The other columns use half of that or less.
     /// Each column may have three memtables at a time.
     pub write_buffer_bytes: usize,
+    /// Memory for rows that are in the journal but not yet in a memtable; bytes. With 0, each batch goes to RocksDB at once.
+    pub row_buffer_bytes: usize,
     /// The size at which the journal begins another file; bytes.
     pub segment_bytes: u64,
     /// The size of the journal at which its oldest values move into RocksDB; bytes. Less on a small disk.
@@ -56,6 +58,7 @@ impl Default for Options {
         Self {
             block_cache_bytes: 256 * MIB,
             write_buffer_bytes: 32 * MIB,
+            row_buffer_bytes: 16 * MIB,
             segment_bytes: 32 * MIB as u64,
             journal_bytes_max: 1024 * MIB as u64,
             kept_segments_max: 8192,

@@ -23,6 +23,7 @@ const CALLER_PAUSES: u64 = 5;
 
 /// See [`Engine::reclaim`](latitude_storage::Engine::reclaim). Returns the thread of the compaction.
 pub(crate) fn start(store: Arc<Store>, column: Column, span: Span) -> Option<JoinHandle<()>> {
+    store.drain_span(column, &span).ok()?;
     let deleted_at = store.db.latest_sequence_number();
     // Files cannot be deleted later, because the caller may then write new rows in the span.
     // In a log, the file with the deletion could go first, and uncover pointers to segments that are gone.
@@ -45,7 +46,9 @@ pub(crate) fn start(store: Arc<Store>, column: Column, span: Span) -> Option<Joi
 
 /// See [`Engine::delete_tables`](latitude_storage::Engine::delete_tables).
 pub(crate) fn delete_tables(store: &Store, span: &Span) {
-    if wait_for_snapshots(store, store.db.latest_sequence_number(), CALLER_PAUSES) {
+    if store.drain_span(Column::Base, span).is_ok()
+        && wait_for_snapshots(store, store.db.latest_sequence_number(), CALLER_PAUSES)
+    {
         delete_files(&store.db, Column::Base, span);
     }
 }

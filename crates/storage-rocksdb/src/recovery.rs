@@ -14,6 +14,7 @@ use std::time::Duration;
 use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan, Tier};
 use rocksdb::{DB, ErrorKind, properties};
 
+use crate::buffer::Buffer;
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
@@ -83,7 +84,7 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         Arc::clone(&status),
     )?;
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
-    let store = Store::new(db, journal, status, directory);
+    let store = Store::new(db, journal, status, directory, Buffer::new(options.row_buffer_bytes));
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
 }
 

@@ -115,7 +115,8 @@ impl StagingArea {
         let (sender, receiver) = mpsc::sync_channel::<Done>(1);
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
-            let result = ingest(&store.db, &directory, &links);
+            // A buffered row would hide the set's rows, and later overwrite them.
+            let result = store.drain().and_then(|()| ingest(&store.db, &directory, &links));
             // Every retry would read the same table, and only a closed store can remove it.
             if let Err(error) = &result
                 && blamed_table(&store.db, &error.message).is_some()

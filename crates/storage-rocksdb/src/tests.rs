@@ -1,5 +1,6 @@
 //! Tests of the engine as a whole, on real files.
 
+mod buffer;
 mod collection;
 mod completeness;
 mod crash;

@@ -25,6 +25,8 @@ pub(crate) struct Shares {
     pub(crate) block_cache: ByteCount,
     /// One memtable of a busy column. All memtables together take eight times as much.
     pub(crate) write_buffer: ByteCount,
+    /// Rows that are in the journal, but not yet in a memtable.
+    pub(crate) row_buffer: ByteCount,
     /// The latest Raft log entries of all ranges.
     pub(crate) log_cache: ByteCount,
     /// Unfolded writes of all ranges. A restart loads them, and the logs must catch up with them, so they have a cap.
@@ -44,6 +46,7 @@ impl Shares {
             block_cache: ByteCount::mib(cache_mib.max(mib / 16)).min(ByteCount(1 << 40)),
             // A restart replays the memtables, so they grow slowly beyond 32 MiB.
             write_buffer: part(64, 32).max(part(256, 128)),
+            row_buffer: part(64, 16),
             log_cache: part(32, 64),
             unfolded: part(8, 512),
             unsent: part(8, 256),
@@ -128,9 +131,11 @@ mod tests {
     #[test]
     fn the_shares_leave_a_third_of_every_budget() {
         for mib in [128, 129, 512, 1000, 4096, 1 << 20] {
-            let Shares { block_cache, write_buffer, log_cache, unfolded, unsent, .. } =
-                Shares::of(ByteCount::mib(mib));
-            let sum = block_cache.0 + 8 * write_buffer.0 + log_cache.0 + unfolded.0 + unsent.0;
+            let Shares {
+                block_cache, write_buffer, row_buffer, log_cache, unfolded, unsent, ..
+            } = Shares::of(ByteCount::mib(mib));
+            let store = block_cache.0 + 8 * write_buffer.0 + row_buffer.0;
+            let sum = store + log_cache.0 + unfolded.0 + unsent.0;
             assert!(sum <= (mib << 20) * 2 / 3, "{mib} MiB");
         }
     }

@@ -40,6 +40,7 @@ fn a_row_that_changes_while_its_value_moves_keeps_the_change() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     fill(&engine, 0..2);
+    engine.store.drain().unwrap();
     let rows = database::pointers(&engine.store.db, Column::Log, Scan::all(), Tier::Bulk)
         .map(Result::unwrap);
     let rows: Vec<_> =
@@ -47,6 +48,9 @@ fn a_row_that_changes_while_its_value_moves_keeps_the_change() {
     assert_eq!(rows.len(), 2);
     delete_all(&engine);
     fill(&engine, 0..1);
+    engine.store.inline(Column::Log, &rows).unwrap();
+    assert_eq!(keys(&engine), ["0000"]);
+    engine.store.drain().unwrap();
     engine.store.inline(Column::Log, &rows).unwrap();
     assert_eq!(keys(&engine), ["0000"]);
 }

@@ -52,12 +52,15 @@ fn a_flush_syncs_the_journal_first() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     put(&engine, "a");
+    engine.store.drain().unwrap();
     let _older = engine.snapshot();
     put(&engine, "b");
+    engine.store.drain().unwrap();
+    put(&engine, "buffered");
     // RocksDB flushes automatically before it compacts.
     let db = &engine.store.db;
     db.compact_range_cf(database::family(db, Column::Base), None::<&[u8]>, None::<&[u8]>);
-    assert_eq!(keys(&open(killed(&engine).path())), ["a", "b"]);
+    assert_eq!(keys(&open(killed(&engine).path())), ["a", "b", "buffered"]);
 }
 
 #[test]
@@ -71,6 +74,7 @@ fn nothing_is_flushed_after_the_journal_failed() {
         let next = directory.path().join("journal/000000000002.seg");
         std::os::unix::fs::symlink("/dev/full", &next).unwrap();
         put(&engine, "lost");
+        engine.store.drain().unwrap();
         match flushes_first {
             true => assert!(database::flush(&engine.store.db).is_err()),
             false => assert_eq!(engine.sync().unwrap_err().kind, Kind::Full),

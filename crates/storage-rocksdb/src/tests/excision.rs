@@ -43,7 +43,7 @@ fn rows(view: &dyn View) -> usize {
 fn put(engine: &RocksEngine, column: Column) -> Result<(), Error> {
     let mut batch = Batch::new();
     batch.put(column, "key", vec![7; 1_000]);
-    engine.write(batch).and_then(|()| engine.sync())
+    engine.write(batch).and_then(|()| engine.sync()).and_then(|()| engine.store.drain())
 }
 
 fn failed_opening(store: &Path) -> String {

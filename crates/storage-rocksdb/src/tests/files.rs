@@ -24,7 +24,13 @@ pub(super) fn open(path: &Path) -> RocksEngine {
 
 /// Like [`open`], but returns the error.
 pub(super) fn try_open(path: &Path) -> Result<RocksEngine> {
+    open_with_buffer(path, Options::default().row_buffer_bytes)
+}
+
+/// Like [`try_open`], with a row buffer of this size.
+pub(super) fn open_with_buffer(path: &Path, row_buffer_bytes: usize) -> Result<RocksEngine> {
     let options = Options {
+        row_buffer_bytes,
         block_cache_bytes: 1 << 20,
         write_buffer_bytes: 1 << 20,
         staged_file_bytes: 256 << 10,
@@ -78,6 +84,8 @@ pub(super) fn copied(store: &Path) -> tempfile::TempDir {
 
 /// Copies the files that the store would leave if its process were killed now.
 pub(super) fn killed(engine: &RocksEngine) -> tempfile::TempDir {
+    // A drain could start a flush during the copy.
+    let _turn = engine.store.turn.lock();
     engine.store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
     copied(engine.store.directory.path())
 }

@@ -7,7 +7,9 @@ use latitude_storage::key::Span;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, Scan, SetName, View, Write, conformance};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
+use super::buffer::{DRAIN_STEPS, DrainStep};
 use super::files;
 use crate::RocksEngine;
 
@@ -19,8 +21,10 @@ enum Op {
     Sync,
     Get(Column, Vec<u8>),
     Scan(Column, Scan),
-    /// Takes a snapshot, writes, and reads the snapshot.
-    Snapshot(Vec<Write>),
+    /// Takes a snapshot and starts a scan before each batch, which a drain may follow. Reads them all at the end.
+    Snapshots(Column, Scan, Vec<(Vec<Write>, Option<DrainStep>)>),
+    /// Runs a drain up to this step.
+    Drain(DrainStep),
     /// Syncs, stages rows for a span, and replaces the span's rows with them.
     Replace(Vec<u8>, Vec<u8>, Vec<Vec<u8>>),
     /// Closes and opens again.
@@ -38,6 +42,7 @@ enum Op {
 struct Mirror {
     directory: tempfile::TempDir,
     disk: MemoryDisk,
+    buffer_bytes: usize,
     /// `None` only while being reopened.
     engines: Option<(RocksEngine, MemoryEngine)>,
     /// The count of writes after each batch since the last sync, beginning with the count at the sync.
@@ -45,16 +50,17 @@ struct Mirror {
 }
 
 impl Mirror {
-    fn new() -> Self {
+    fn new(buffer_bytes: usize) -> Self {
         let (directory, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::new());
 
-        let mut mirror = Self { directory, disk, engines: None, sequences: Vec::new() };
+        let mut mirror =
+            Self { directory, disk, buffer_bytes, engines: None, sequences: Vec::new() };
         mirror.open();
         mirror
     }
 
     fn open(&mut self) {
-        let rocks = files::open(self.directory.path());
+        let rocks = files::open_with_buffer(self.directory.path(), self.buffer_bytes).unwrap();
         let memory = MemoryEngine::open(&self.disk).unwrap();
         assert_eq!((rocks.damage(), memory.damage()), (None, None));
         self.engines = Some((rocks, memory));
@@ -115,20 +121,33 @@ impl Mirror {
                 let (rocks, memory) = self.engines();
                 assert_same(rocks, memory, *column, scan);
             }
-            Op::Snapshot(writes) => {
-                let (rocks, memory) = self.engines();
-                let (old_rocks, old_memory) = (rocks.snapshot(), memory.snapshot());
-                rocks.write(batch(writes)).unwrap();
-                memory.write(batch(writes)).unwrap();
-                for column in Column::ALL {
-                    assert_same(&*old_rocks, &*old_memory, column, &Scan::all());
+            Op::Snapshots(column, scan, batches) => {
+                let (rocks, memory) = self.engines.as_ref().unwrap();
+                let mut readers = Vec::new();
+                for (writes, step) in batches {
+                    let rows = rocks.scan(*column, scan.clone());
+                    readers.push((rocks.snapshot(), memory.snapshot(), rows));
+                    rocks.write(batch(writes)).unwrap();
+                    memory.write(batch(writes)).unwrap();
+                    self.sequences.push(rocks.sequence());
+                    step.iter().for_each(|step| step.reach(rocks));
+                    assert!(rocks.store.buffer.held_bytes() <= self.buffer_bytes / 2);
                 }
-                drop((old_rocks, old_memory));
-                let sequence = self.engines().0.sequence();
-                if self.sequences.last() != Some(&sequence) {
-                    self.sequences.push(sequence);
+                self.sequences.dedup();
+                for (found, expected, rows) in readers {
+                    let expected_rows: Vec<_> = expected.scan(*column, scan.clone()).collect();
+                    assert_eq!(rows.collect::<Vec<_>>(), expected_rows);
+                    assert_same(&*found, &*expected, *column, scan);
+                    for column in Column::ALL {
+                        assert_same(&*found, &*expected, column, &Scan::all());
+                        assert_eq!(
+                            found.get(column, &scan.start),
+                            expected.get(column, &scan.start)
+                        );
+                    }
                 }
             }
+            Op::Drain(step) => step.reach(self.engines().0),
             Op::Replace(start, end, keys) => {
                 let span = Span { start: start.clone(), end: end.clone() };
                 let row = |key: &Vec<u8>| (key.clone(), b"staged".to_vec());
@@ -155,6 +174,17 @@ impl Mirror {
             Op::Flush => self.engines().0.flush(),
             Op::Collect => self.engines.as_mut().unwrap().0.take_collector().round().unwrap(),
         }
+    }
+
+    fn run(mut self, ops: &[Op]) {
+        for op in ops {
+            self.apply(op);
+            // A read sorts the buffer, so most operations must follow each other without one.
+            if matches!(op, Op::Replace(..) | Op::Reopen | Op::Drain(_)) {
+                self.assert_equal();
+            }
+        }
+        self.assert_equal();
     }
 
     fn assert_equal(&self) {
@@ -192,7 +222,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(vec![0u8, 1, 0x61, 0xff]), 0..3)
 }
 
-fn write() -> impl Strategy<Value = Write> {
+/// A write. Puts and deletes are `5 * weight` times as frequent as range deletions.
+fn write(weight: u32) -> impl Strategy<Value = Write> {
     let value = (prop::collection::vec(any::<u8>(), 0..40), prop_oneof![Just(1), 1..100usize])
         .prop_map(|(bytes, times)| bytes.repeat(times));
     // Parts of one text, so that the journal packs them.
@@ -202,12 +233,12 @@ fn write() -> impl Strategy<Value = Write> {
     let value =
         prop_oneof![value, prop::collection::vec(part, 1..3).prop_map(|parts| parts.concat())];
     prop_oneof![
-        4 => (column(), key(), value).prop_map(|(column, key, value)| Write::Put {
+        4 * weight => (column(), key(), value).prop_map(|(column, key, value)| Write::Put {
             column,
             key: key.into(),
             value: value.into(),
         }),
-        1 => (column(), key()).prop_map(|(column, key)| Write::Delete { column, key: key.into() }),
+        weight => (column(), key()).prop_map(|(column, key)| Write::Delete { column, key: key.into() }),
         1 => (column(), key(), key()).prop_map(|(column, start, end)| Write::DeleteRange {
             column,
             start: start.into(),
@@ -216,16 +247,24 @@ fn write() -> impl Strategy<Value = Write> {
     ]
 }
 
-fn op() -> impl Strategy<Value = Op> {
-    let writes = || prop::collection::vec(write(), 0..6);
-    let scan = (key(), prop::option::of(key()), any::<bool>())
-        .prop_map(|(start, end, reverse)| Scan { start, end, reverse });
+fn op(weight: u32, writes_max: usize) -> impl Strategy<Value = Op> {
+    let writes = || prop::collection::vec(write(weight), 0..=writes_max);
+    let step = || prop::sample::select(DRAIN_STEPS.to_vec());
+    let batches = prop::collection::vec((writes(), prop::option::of(step())), 1..4);
+    let scan = || {
+        (key(), prop::option::of(key()), any::<bool>()).prop_map(|(start, end, reverse)| Scan {
+            start,
+            end,
+            reverse,
+        })
+    };
     prop_oneof![
         16 => writes().prop_map(Op::Write),
         4 => Just(Op::Sync),
         4 => (column(), key()).prop_map(|(column, key)| Op::Get(column, key)),
-        6 => (column(), scan).prop_map(|(column, scan)| Op::Scan(column, scan)),
-        2 => writes().prop_map(Op::Snapshot),
+        6 => (column(), scan()).prop_map(|(column, scan)| Op::Scan(column, scan)),
+        3 => (column(), scan(), batches).prop_map(|(column, scan, batches)| Op::Snapshots(column, scan, batches)),
+        3 => step().prop_map(Op::Drain),
         2 => (key(), key(), prop::collection::vec(key(), 0..6)).prop_filter_map(
             "a span is not empty",
             |(start, end, keys)| (start < end).then_some(Op::Replace(start, end, keys)),
@@ -239,14 +278,29 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn both_engines_do_the_same(ops in prop::collection::vec(op(), 1..60)) {
-        let mut mirror = Mirror::new();
-        for op in &ops {
-            mirror.apply(op);
-        }
-        mirror.assert_equal();
+    fn both_engines_do_the_same(ops in prop::collection::vec(op(1, 5), 1..60)) {
+        Mirror::new(1 << 20).run(&ops);
+    }
+}
+
+/// The seed is fixed, unless `PROPTEST_RNG_SEED` gives another.
+fn seeded() -> ProptestConfig {
+    let rng_seed = RngSeed::Fixed(1);
+    ProptestConfig { cases: 24, failure_persistence: None, rng_seed, ..ProptestConfig::default() }
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    /// Range deletions are rare here, so the buffer fills. Many batches exceed the smallest one.
+    #[test]
+    fn both_engines_do_the_same_across_the_limits_of_the_buffer(
+        buffer_kib in prop::sample::select(vec![16usize, 64, 256, 16 << 10]),
+        ops in prop::collection::vec(op(40, 24), 10..50),
+    ) {
+        Mirror::new(buffer_kib << 10).run(&ops);
     }
 }

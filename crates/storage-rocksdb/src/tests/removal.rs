@@ -89,6 +89,7 @@ fn a_deleted_store_outlives_a_failure_before_the_next_check() {
         engine.sync().unwrap();
         directory.close().unwrap();
         if flushes {
+            engine.store.drain().unwrap();
             assert!(database::flush(&engine.store.db).is_err());
         }
         // These need further segments.

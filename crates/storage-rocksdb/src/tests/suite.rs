@@ -111,7 +111,7 @@ fn the_usage_counts_the_tables_and_the_journal() {
 }
 
 #[test]
-fn a_background_error_is_reported_with_the_next_write() {
+fn a_background_error_is_reported_with_the_next_drain() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
     let (sender, reported) = std::sync::mpsc::channel();
@@ -121,6 +121,7 @@ fn a_background_error_is_reported_with_the_next_write() {
     };
     watch();
     files::put(&engine, "a");
+    engine.store.drain().unwrap();
     // Directories take the names of the next tables.
     for number in 0..100 {
         let _ = fs::create_dir(directory.path().join(format!("db/{number:06}.sst")));
@@ -129,7 +130,9 @@ fn a_background_error_is_reported_with_the_next_write() {
 
     let mut batch = latitude_storage::Batch::new();
     batch.put(Column::Base, "b", "1");
-    let error = engine.write(batch).unwrap_err();
+    engine.write(batch.clone()).unwrap();
+    let error = engine.store.drain().unwrap_err();
+    assert_eq!(engine.write(batch).unwrap_err().kind, Kind::Fatal);
     assert_eq!(reported.try_recv(), Ok(error.clone()));
     watch();
     assert_eq!(reported.try_recv(), Ok(error), "a late watcher gets the failure at once");

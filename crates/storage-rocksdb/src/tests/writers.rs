@@ -23,6 +23,7 @@ fn a_batch_is_intact_if_another_writer_overtakes_it_or_fills_its_segment() {
         let draft = store.journal.encode(&entry);
         assert!(draft.pointers[0].unwrap().len < 500, "the entry refers to the delta");
         engine.write(batch(Column::Stream, "other", &noise("other", other_len))).unwrap();
+        engine.store.drain().unwrap();
 
         let prepared = store.journal.prepare(&entry, draft);
         let writes = database::writes(&store.db, &entry, prepared.end, &prepared.pointers);
@@ -115,7 +116,8 @@ fn the_backlog_shows_level_0_its_debt_and_a_stall() {
         ("level0_stop_writes_trigger", "0"),
     ]);
     std::thread::scope(|scope| {
-        let writer = scope.spawn(put);
+        put();
+        let writer = scope.spawn(|| engine.store.drain().unwrap());
         while !engine.backlog().is_stalled && !writer.is_finished() {
             std::thread::yield_now();
         }
