@@ -123,7 +123,8 @@ fn a_right_guess_of_a_value_in_another_keyspace_costs_as_much_as_a_wrong_one() {
         script.lead("k", leader).await?;
         let send = script.host.connect(leader)?;
         let mut random = SmallRng::seed_from_u64(4);
-        let mut noise = || (0..8_000).map(|_| random.random()).collect::<Vec<u8>>();
+        // Six random bits in a byte shrink enough to keep the compression from pausing.
+        let mut noise = || (0..8_000).map(|_| random.random_range(0..64_u8)).collect::<Vec<u8>>();
         for level in [Level::Strict, Level::Causal] {
             let mut costs = Vec::new();
             for is_right in [false, true] {

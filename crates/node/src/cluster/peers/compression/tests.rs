@@ -2,6 +2,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::codec::STREAMS_MAX;
+use super::pause::{FAILURES_MIN, JUDGED_LEN_MIN, SKIPPED_BYTES_MAX, SKIPPED_MAX};
 use super::*;
 
 fn noise(len: usize) -> Vec<u8> {
@@ -58,4 +59,63 @@ fn sections_that_are_damaged_or_need_too_much_memory_are_refused() {
     ] {
         assert!(restore(&mut Decompressor::default(), sections).is_err(), "{fault}");
     }
+}
+
+/// Both ends of a connection.
+struct Connection(Compressor, Decompressor, SmallRng);
+
+impl Connection {
+    fn new() -> Self {
+        Self(Compressor::for_requests(), Decompressor::default(), SmallRng::seed_from_u64(1))
+    }
+
+    /// Returns whether the body was compressed.
+    fn send(&mut self, keyspace: u32, body: &[u8]) -> bool {
+        let Some(section) = self.0.compress_unless_paused(KeyspaceId(keyspace), body) else {
+            return false;
+        };
+        assert!(restore(&mut self.1, vec![section]).unwrap() == body);
+        true
+    }
+
+    /// Sends random bodies of keyspace 16, and returns the number that were compressed.
+    fn send_images(&mut self, count: u32, len: usize) -> u32 {
+        let mut image = vec![0; len];
+        let send_image = |_| {
+            self.2.fill_bytes(&mut image);
+            u32::from(self.send(16, &image))
+        };
+        (0..count).map(send_image).sum()
+    }
+}
+
+const TEXT: &[u8] = &[b'a'; 1_000];
+
+#[test]
+fn random_values_pause_only_their_keyspace_until_its_values_shrink_again() {
+    let mut connection = Connection::new();
+    assert_eq!(connection.send_images(FAILURES_MIN, 1_000), FAILURES_MIN);
+    assert!(connection.send(17, TEXT));
+    assert!(connection.send(16, &TEXT[..JUDGED_LEN_MIN - 1]));
+    assert_eq!(connection.send_images(3 * (SKIPPED_MAX + 1), 1_000), 3);
+    for number in 0..3 * SKIPPED_MAX {
+        assert_eq!(connection.send(16, TEXT), number >= SKIPPED_MAX, "text {number}");
+    }
+}
+
+#[test]
+fn some_images_or_many_tiny_messages_do_not_pause_the_compression_of_text() {
+    let mut connection = Connection::new();
+    for (count, len) in [(1, 1 << 20), (FAILURES_MIN - 1, 1_000), (100, JUDGED_LEN_MIN - 1)] {
+        assert_eq!(connection.send_images(count, len), count);
+        assert!(connection.send(16, TEXT), "after {count} images of {len} bytes");
+    }
+}
+
+#[test]
+fn large_messages_end_a_pause_early() {
+    let mut connection = Connection::new();
+    connection.send_images(FAILURES_MIN, 1_000);
+    let text = vec![b'a'; SKIPPED_BYTES_MAX / 2];
+    assert_eq!([(); 4].map(|()| connection.send(16, &text)), [false, false, true, true]);
 }
