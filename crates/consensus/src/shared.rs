@@ -9,12 +9,14 @@ use crate::apply::floors::FloorsInUse;
 use crate::apply::hints::Hints;
 use crate::background::BackgroundBudget;
 use crate::log::{CacheBudget, LogBudget, LogRoom};
+use crate::runtime::stages::Stages;
 use crate::snapshot::SnapshotSettings;
 
 /// The caches and budgets of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct SharedState {
     background: Arc<BackgroundBudget>,
+    stages: Stages,
     /// A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) fold_cache: Arc<FoldCacheTable>,
     change_buffers: ChangeBuffers,
@@ -36,6 +38,7 @@ impl SharedState {
     pub fn new(settings: &SnapshotSettings, background: BackgroundBudget) -> Self {
         Self {
             background: Arc::new(background),
+            stages: Stages::default(),
             fold_cache: Arc::default(),
             change_buffers: ChangeBuffers::default(),
             expiry_hints: Arc::default(),
@@ -49,6 +52,11 @@ impl SharedState {
     /// The node's budget for background work.
     pub fn background(&self) -> &Arc<BackgroundBudget> {
         &self.background
+    }
+
+    /// The order in which the tasks of all replicas run.
+    pub fn stages(&self) -> &Stages {
+        &self.stages
     }
 
     /// The change buffers of all replicas.

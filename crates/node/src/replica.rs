@@ -100,6 +100,7 @@ impl Replicas {
     /// Starts the layer's tasks. The node has joined.
     pub(crate) fn start(self: &Arc<Self>) {
         let Host { tasks, config, .. } = &*self.host;
+        tasks.spawn("stage sorter", self.shared.stages().clone().sort());
         tasks.spawn("catalog sync", catalog_sync::run(Arc::clone(self)));
         let heartbeats =
             self.registry.clone().drive(config.settings, config.limits.leaders_kept_awake);
