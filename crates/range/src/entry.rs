@@ -21,7 +21,7 @@ use crate::codec::{self, DecodeError};
 use crate::command::{Audit, Expire, Split, Sweep, Transaction};
 use crate::extension::{self, Extension};
 use crate::span_set::SpanSet;
-use crate::step::Step;
+use crate::step::{EARLY_FINISH_TAG, Step};
 
 const VERSION: u8 = 1;
 
@@ -207,6 +207,13 @@ impl Operation {
     /// Whether it is a step of a transaction on any keys.
     pub fn is_step(&self) -> bool {
         self.extensions.iter().any(|extension| extension.kind == extension::STEP)
+    }
+
+    /// Whether it is a [`Step::EarlyFinish`]. This decodes nothing.
+    pub fn is_early_finish(&self) -> bool {
+        self.extensions.iter().any(|extension| {
+            extension.kind == extension::STEP && extension.body.starts_with(&[EARLY_FINISH_TAG])
+        })
     }
 
     /// Its step, if it is one.

@@ -243,6 +243,13 @@ fn steps_of_a_transaction() {
         Step::Commit(transaction()),
         Step::Ask { keys: keys(), spans: SpanSet::default(), dropped: 2 },
         Step::Finish { keys: keys(), spans: spans.clone(), dropped: 1, outcome },
+        Step::EarlyFinish {
+            keys: keys(),
+            spans: spans.clone(),
+            dropped: 1,
+            highest: commit_ts(21),
+            floor_id: Some(KEYSPACE),
+        },
         Step::Forget { keys: keys(), spans },
     ];
     fuzz(steps.iter().map(|step| Extension::step(step).body), |bytes| {

@@ -79,6 +79,8 @@ pub enum Refusal {
     Locked(OperationId),
     /// The transaction's record has had a step from a node that knows of more dropped keyspaces.
     StaleDirectory,
+    /// An early Finish has found no yes vote of a transaction with writes.
+    NotPrepared,
 }
 
 impl Refusal {
@@ -97,6 +99,11 @@ impl Refusal {
             Self::StaleDirectory => Error::new(
                 Reason::LeaderChanged,
                 "a keyspace was dropped while the transaction was open: retry",
+            ),
+            // No client receives this error, and the coordinator does not retry it.
+            Self::NotPrepared => Error::new(
+                Reason::LockLost,
+                "the transaction has no lock in the range that an early Finish should release",
             ),
             Self::Moved => Error::new(
                 Reason::RangeMoved,

@@ -21,6 +21,8 @@ use crate::meta::RangeMeta;
 use crate::span_set::{SpanSet, first_key};
 
 const WHAT: &str = "transaction step";
+/// The first byte of an encoded [`Step::EarlyFinish`].
+pub(crate) const EARLY_FINISH_TAG: u8 = 5;
 
 /// One step in one range. The range must have all of its keys and spans.
 ///
@@ -60,6 +62,20 @@ pub enum Step {
         /// Its spans in the range.
         #[serde(skip)]
         spans: SpanSet,
+    },
+    /// Commits the prepared writes if the range has voted yes, because all other ranges have. Its operation has the
+    /// dependencies of their votes. Since feature level 8.
+    EarlyFinish {
+        /// All keys whose vote the sender lacks, and the first key of each such span.
+        keys: Vec<Key>,
+        /// All spans whose vote the sender lacks.
+        spans: SpanSet,
+        /// See [`Prepare::dropped`].
+        dropped: u64,
+        /// The highest vote of the other ranges.
+        highest: CommitTimestamp,
+        /// The floor that may replace a dependency on this range. Apply has no directory to find it.
+        floor_id: Option<KeyspaceId>,
     },
 }
 
@@ -157,9 +173,10 @@ impl Step {
         match self {
             Self::Commit(transaction) => transaction.keys().collect(),
             Self::Prepare(prepare) => prepare.part.keys().collect(),
-            Self::Ask { keys, .. } | Self::Finish { keys, .. } | Self::Forget { keys, .. } => {
-                keys.iter().collect()
-            }
+            Self::Ask { keys, .. }
+            | Self::Finish { keys, .. }
+            | Self::Forget { keys, .. }
+            | Self::EarlyFinish { keys, .. } => keys.iter().collect(),
         }
     }
 
@@ -168,9 +185,10 @@ impl Step {
         let spans = match self {
             Self::Commit(transaction) => &transaction.spans(),
             Self::Prepare(prepare) => &prepare.part.spans(),
-            Self::Ask { spans, .. } | Self::Finish { spans, .. } | Self::Forget { spans, .. } => {
-                spans
-            }
+            Self::Ask { spans, .. }
+            | Self::Finish { spans, .. }
+            | Self::Forget { spans, .. }
+            | Self::EarlyFinish { spans, .. } => spans,
         };
         spans.within(bounds) == *spans
             && self.keys().iter().all(|key| bounds.contains(key.as_bytes()))
@@ -195,7 +213,9 @@ impl Step {
     pub fn read_suffix(&mut self, suffix: &[u8]) -> Result<(), DecodeError> {
         match self {
             _ if suffix.is_empty() => {}
-            Self::Commit(_) => return codec::decode_to_end(WHAT, suffix),
+            Self::Commit(_) | Self::EarlyFinish { .. } => {
+                return codec::decode_to_end(WHAT, suffix);
+            }
             Self::Prepare(prepare) => prepare.attempt.reads = codec::decode_to_end(WHAT, suffix)?,
             Self::Ask { spans, .. } | Self::Finish { spans, .. } | Self::Forget { spans, .. } => {
                 *spans = codec::decode_to_end(WHAT, suffix)?;
@@ -223,14 +243,19 @@ impl Step {
         match self {
             Self::Commit(transaction) => Some(transaction),
             Self::Prepare(prepare) => Some(prepare.part),
-            Self::Ask { .. } | Self::Finish { .. } | Self::Forget { .. } => None,
+            Self::Ask { .. }
+            | Self::Finish { .. }
+            | Self::Forget { .. }
+            | Self::EarlyFinish { .. } => None,
         }
     }
 
     pub(crate) fn dropped(&self) -> Option<u64> {
         match self {
             Self::Prepare(prepare) => Some(prepare.dropped),
-            Self::Ask { dropped, .. } | Self::Finish { dropped, .. } => Some(*dropped),
+            Self::Ask { dropped, .. }
+            | Self::Finish { dropped, .. }
+            | Self::EarlyFinish { dropped, .. } => Some(*dropped),
             Self::Commit(_) | Self::Forget { .. } => None,
         }
     }

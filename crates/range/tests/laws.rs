@@ -225,7 +225,7 @@ proptest! {
                         }
                         prop_assert_eq!(effects.insert(id, done), None, "{:?} took effect twice", id);
                     }
-                    Err(Refusal::FenceInUse | Refusal::Locked(_) | Refusal::StaleDirectory) => panic!("these entries have no locks"),
+                    Err(Refusal::FenceInUse | Refusal::Locked(_) | Refusal::StaleDirectory | Refusal::NotPrepared) => panic!("these entries have no locks"),
                 }
             }
         }

@@ -115,6 +115,7 @@ pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
     pub(crate) lock_waits: Counter,
+    pub(crate) early_finishes: Counter,
     pub(crate) settled_transactions: Counter,
     pub(crate) directory_sent_bytes: Counter,
     pub(crate) health_surveys: Counter,
@@ -153,6 +154,7 @@ impl Metrics {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
             lock_waits: Counter::default(),
+            early_finishes: Counter::default(),
             settled_transactions: Counter::default(),
             directory_sent_bytes: Counter::default(),
             health_surveys: Counter::default(),
@@ -197,6 +199,11 @@ impl Metrics {
             "transaction_lock_waits",
             "Writes that have waited at this leader for the keys of a transaction",
             self.lock_waits.clone(),
+        );
+        registry.register(
+            "early_finishes",
+            "Transactions that a leader on this node has finished early, because a write waited for their keys",
+            self.early_finishes.clone(),
         );
         registry.register(
             "settled_transactions",

@@ -13,6 +13,7 @@
 mod coordinator;
 mod decision;
 mod delivery;
+mod early_finish;
 pub(crate) mod message;
 pub(super) mod monitor;
 mod part;

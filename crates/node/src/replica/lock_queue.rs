@@ -15,7 +15,11 @@ use std::ops::Bound;
 use latitude_range::{Accesses, Locks, SpanSet};
 use latitude_types::{Key, OperationId, Timestamp};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+
+/// The most early Finishes behind Prepares that are not applied yet. Each needs an entry, so a longer chain would delay
+/// the writes to the range's other keys.
+const EARLY_FINISHES_MAX: usize = 48;
 
 /// The id of a write, and a number for its attempt.
 type Attempt = (OperationId, u64);
@@ -36,11 +40,18 @@ pub(crate) struct Rank {
 }
 
 /// The waiting writes of one replica.
-#[derive(Default)]
 pub(crate) struct LockQueue {
     state: Mutex<State>,
     /// The transactions whose Finish is queued or in flight. Its receivers also wake for reserved keys.
     finishing: watch::Sender<BTreeSet<OperationId>>,
+    early_finishes: Semaphore,
+}
+
+impl Default for LockQueue {
+    fn default() -> Self {
+        let early_finishes = Semaphore::new(EARLY_FINISHES_MAX);
+        Self { state: Mutex::default(), finishing: watch::Sender::default(), early_finishes }
+    }
 }
 
 #[derive(Default)]
@@ -62,7 +73,7 @@ pub(crate) enum Stage {
     Waiting,
     /// A Prepare is in flight.
     Proposed,
-    /// The range has a vote of the transaction or will vote no, so the write will take no lock.
+    /// The range has a vote of the transaction or will vote no, or its Finish is queued. So the write blocks nothing.
     Voted,
 }
 
@@ -186,7 +197,35 @@ impl LockQueue {
     /// Releases the writes that wait for a transaction. Call it after its Finish is with the proposer.
     pub(crate) fn on_finish_queued(&self, id: OperationId) -> Finishing<'_> {
         self.finishing.send_if_modified(|finishing| finishing.insert(id));
+        for (_, stage) in self.state.lock().stages.range((id, 0)..=(id, u64::MAX)) {
+            if *stage.borrow() == Stage::Proposed {
+                stage.send_replace(Stage::Voted);
+            }
+        }
         Finishing(self, id)
+    }
+
+    /// The stage of a write's latest attempt, if one is in the queue.
+    pub(crate) fn stage_of(&self, id: OperationId) -> Option<watch::Receiver<Stage>> {
+        let state = self.state.lock();
+        state.stages.range((id, 0)..=(id, u64::MAX)).next_back().map(|(_, stage)| stage.subscribe())
+    }
+
+    /// Whether another write waits, and uses one of a transaction's keys or spans.
+    pub(crate) fn has_waiter(&self, id: OperationId, keys: &[Key], spans: &SpanSet) -> bool {
+        let state = self.state.lock();
+        let named = keys.iter().filter_map(|key| state.by_key.get(key));
+        let scanned = in_spans(&state.by_key, spans).map(|(_, writes)| writes);
+        let around = keys.iter().flat_map(|key| state.around(key));
+        let mut others = named.chain(scanned).flat_map(BTreeMap::keys).chain(around);
+        others.any(|other| {
+            other.attempt.0 != id && *state.stages[&other.attempt].borrow() == Stage::Waiting
+        })
+    }
+
+    /// Waits until fewer than [`EARLY_FINISHES_MAX`] slots are taken.
+    pub(crate) async fn early_finish_slot(&self) -> SemaphorePermit<'_> {
+        self.early_finishes.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Reports each further Finish that is queued, and each write or reservation that leaves a reserved key.
@@ -376,6 +415,21 @@ mod tests {
         queue.forget_ended(&Locks::default());
         let state = queue.state.lock();
         assert!(state.by_key.is_empty() && state.holders.is_empty());
+    }
+
+    #[test]
+    fn a_finish_behind_a_prepare_in_flight_releases_the_next_write() {
+        for shared in conditions() {
+            let queue = LockQueue::default();
+            let has_waiter = || queue.has_waiter(id(1), &[key()], &SpanSet::default());
+            let first = queue.enter(id(1), &access(true), prepare(1));
+            assert!(!has_waiter());
+            first.set_stage(Stage::Proposed);
+            let next = queue.enter(id(2), &shared, prepare(2));
+            assert!(has_waiter() && waits(&next));
+            let _finishing = queue.on_finish_queued(id(1));
+            assert!(!waits(&next));
+        }
     }
 
     #[test]

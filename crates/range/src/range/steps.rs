@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use latitude_crdt::Op;
 use latitude_storage::key;
-use latitude_types::{CommitTimestamp, Dependencies, Key, OperationId, OperationKind};
+use latitude_types::{CommitTimestamp, Dependencies, Key, KeyspaceId, OperationId, OperationKind};
 
 use super::{Range, Reply};
 use crate::command::Transaction;
@@ -59,7 +59,9 @@ impl Range {
         if let Some(record) = own.cloned() {
             return self.apply_to_record(&record, operation, &step, staged);
         }
-        if let Some(Vote::Decided(outcome)) = self.vote(id, fingerprint) {
+        if let Some(Vote::Decided(outcome)) = self.vote(id, fingerprint)
+            && !matches!(step, Step::EarlyFinish { .. })
+        {
             // These follow from other writes of the client, whose results may expire before this id does.
             if matches!(outcome, Outcome::Aborted(Abort::IdReused | Abort::IdRetired)) {
                 self.ids.record_outcome(id, fingerprint, 0, outcome);
@@ -71,6 +73,8 @@ impl Range {
                 return self.commit(context, operation, &transaction, staged);
             }
             Step::Prepare(prepare) => return self.prepare(context, operation, *prepare, staged),
+            // It may have overtaken its Prepare, so it must not store a no.
+            Step::EarlyFinish { .. } => return Ok(Reply::refused(Refusal::NotPrepared)),
             Step::Ask { .. } => Abort::Asked,
             Step::Finish { outcome: Outcome::Aborted(abort), .. } => abort,
             Step::Finish { .. } | Step::Forget { .. } => Abort::Lost,
@@ -236,12 +240,35 @@ impl Range {
             (None, Step::Finish { outcome, .. }) => {
                 return self.finish(record, operation, *outcome, staged);
             }
+            (None, Step::EarlyFinish { highest, floor_id, .. }) => {
+                return self.finish_early(record, operation, *highest, *floor_id, staged);
+            }
             (None, _) if dropped > record.dropped => {
                 self.put_record(Record { dropped, ..record.clone() }, staged);
             }
             _ => return Ok(Reply::repeated(record.vote(), record.deps.clone())),
         }
         Ok(Reply::voted(record.vote(), record.deps.clone()))
+    }
+
+    /// Adds this range's vote to the others, and applies the Finish that any node would derive from them.
+    fn finish_early(
+        &mut self,
+        record: &Record,
+        operation: &Operation,
+        highest: CommitTimestamp,
+        floor_id: Option<KeyspaceId>,
+        staged: &mut Staged<'_>,
+    ) -> Result<Reply, ApplyError> {
+        let outcome = Outcome::decide([Some(Vote::Yes(highest)), Some(record.vote())]);
+        // Without writes, a yes is not final: its range may have released the keys since.
+        let Some(outcome) = outcome.filter(|_| !record.attempt.reads.is_read_only) else {
+            return Ok(Reply::refused(Refusal::NotPrepared));
+        };
+        let mut deps = record.deps.clone();
+        deps.name_keyspaces(|range| floor_id.filter(|_| range == self.meta.id));
+        deps.join(&operation.deps);
+        self.finish(record, &Operation { deps, ..operation.clone() }, outcome, staged)
     }
 
     fn finish(

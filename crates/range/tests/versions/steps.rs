@@ -1,5 +1,6 @@
 //! Transactions on any keys. The keys `a` to `l` are in one range, and `m` to `z` in another.
 
+mod early_finish;
 mod layout;
 mod locks;
 mod spans;

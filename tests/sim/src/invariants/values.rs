@@ -32,6 +32,8 @@ use crate::violation::{Check, Violation};
 #[derive(Default)]
 pub(crate) struct Values {
     keys: BTreeMap<Vec<u8>, Expiring>,
+    /// The yes votes of the open transactions.
+    votes: BTreeMap<OperationId, CommitTimestamp>,
     /// The rows that the current entry may have changed.
     touched: BTreeSet<Vec<u8>>,
     /// The local writes that won a register when they were folded, including those that the same entry
@@ -216,7 +218,7 @@ impl Values {
     /// Removes and returns the models of a child's keys.
     pub(crate) fn split_off(&mut self, child: &RangeMeta) -> Self {
         let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
-        Self { keys, unknown: self.unknown, ..Self::default() }
+        Self { keys, votes: self.votes.clone(), unknown: self.unknown, ..Self::default() }
     }
 
     /// Records that the range had earlier writes, which the model has not seen.

@@ -2,6 +2,7 @@
 
 mod cuts;
 mod folds;
+mod hot_counter;
 mod retries;
 mod spans;
 

@@ -161,8 +161,9 @@ async fn attempt(
 
 /// The result of the step at this node's voter, if that completes the quorum of a distant leader.
 async fn applied_here(kv: &Kv, call: &Call, here: Option<&Replica>) -> Option<Voted> {
-    let handle = here
-        .filter(|_| call.header.ack_replicas == 0 && !matches!(call.step, Step::Forget { .. }))?;
+    // A replica has one waiter for each id, so an early Finish would displace its Prepare.
+    let is_awaited = !matches!(call.step, Step::Forget { .. } | Step::EarlyFinish { .. });
+    let handle = here.filter(|_| call.header.ack_replicas == 0 && is_awaited)?;
     handle.distant_leader(&kv.cluster)?;
     let awaited = handle.group.await_write(call.header.id, call.header.fingerprint);
     handle.group.request_offers();

@@ -35,7 +35,8 @@ impl Serving<'_> {
         if let Some(error) = self.missing_quorum() {
             return Err(error);
         }
-        let applies_writes = matches!(call.step, Step::Commit(_) | Step::Finish { .. });
+        let applies_writes =
+            matches!(call.step, Step::Commit(_) | Step::Finish { .. } | Step::EarlyFinish { .. });
         if applies_writes && header.ack_replicas > 1 {
             handle.group.pause_batching();
         }
@@ -43,6 +44,9 @@ impl Serving<'_> {
             Step::Commit(_) | Step::Prepare(_) => Box::pin(self.vote(operation, call)).await?,
             // These release locks, so they pass a full disk and the throttle.
             Step::Finish { .. } => self.finish(operation).await?,
+            Step::EarlyFinish { keys, spans, .. } => {
+                Box::pin(self.finish_early(operation, keys, spans)).await?
+            }
             Step::Ask { .. } | Step::Forget { .. } => self.propose(operation).await?,
         };
         let at = written.at;
@@ -93,7 +97,7 @@ impl Serving<'_> {
     }
 
     /// Proposes a Finish, and lets the writes that wait for its locks follow directly.
-    async fn finish(&self, mut operation: Operation) -> Result<Written, Error> {
+    pub(super) async fn finish(&self, mut operation: Operation) -> Result<Written, Error> {
         let (id, directory) = (operation.id, self.kv.cluster.catalog.current());
         operation.deps.name_keyspaces(|range| directory.floor_id(range));
         operation.deps.limit(EXACT_RANGES_MAX);

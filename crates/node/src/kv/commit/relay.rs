@@ -34,7 +34,9 @@ pub(super) fn may_carry(relay: NodeId, step: &Step, range: &RangeRecord) -> bool
         Step::Commit(_) => false,
         // Its values must stay in the regions of the range.
         Step::Prepare(_) => range.replica_on(relay).is_some(),
-        Step::Ask { .. } | Step::Finish { .. } | Step::Forget { .. } => true,
+        Step::Ask { .. } | Step::Finish { .. } | Step::EarlyFinish { .. } | Step::Forget { .. } => {
+            true
+        }
     }
 }
 

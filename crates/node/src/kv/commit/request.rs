@@ -225,7 +225,10 @@ impl Request {
         let part = match &call.step {
             Step::Commit(whole) => Some(whole),
             Step::Prepare(prepare) => Some(&prepare.part),
-            Step::Ask { .. } | Step::Finish { .. } | Step::Forget { .. } => None,
+            Step::Ask { .. }
+            | Step::Finish { .. }
+            | Step::EarlyFinish { .. }
+            | Step::Forget { .. } => None,
         };
         Ok(Self {
             operation: write_at(key, part),

@@ -9,11 +9,14 @@ use futures::stream::FuturesUnordered;
 use latitude_consistency::Token;
 use latitude_directory::Directory;
 use latitude_range::{Abort, Attempt, Outcome, Record, Step, Vote};
-use latitude_types::{Dependencies, Error, Key, KeySpan, KeyspaceId, RangeId, RoutingKey};
-use tokio::time::Instant;
+use latitude_types::{
+    CommitTimestamp, Dependencies, Error, Key, KeySpan, KeyspaceId, RangeId, RoutingKey,
+};
+use tokio::time::{Instant, timeout};
 
 use super::decision::{Losses, decide};
 use super::delivery::deliver;
+use super::early_finish::{self, EarlyFinish, LAST_VOTE_WAIT};
 use super::message::{Call, Header, Served, Voted, replica_of};
 use super::part::Part;
 use super::relay;
@@ -50,6 +53,7 @@ pub(super) struct Round<'a> {
     was_recovered: bool,
     is_read_only: bool,
     replies: BTreeMap<Part, Option<Result<Box<Voted>, Error>>>,
+    early_finish: Option<EarlyFinish>,
 }
 
 impl<'a> Round<'a> {
@@ -72,6 +76,7 @@ impl<'a> Round<'a> {
             header,
             dropped: dropped.len() as u64,
             replies: parts.map(|part| (part, None)).collect(),
+            early_finish: None,
         }
     }
 
@@ -103,7 +108,16 @@ impl<'a> Round<'a> {
         let mut running = FuturesUnordered::new();
         while !is_enough(self) {
             running.extend(unsent.drain(..).map(|part| self.send(phase, part, until)));
-            let Some((part, result)) = running.next().await else { return };
+            let next = if let Some(highest) = self.vote_for_early_finish(phase) {
+                let Ok(next) = timeout(LAST_VOTE_WAIT, running.next()).await else {
+                    self.send_early_finish(highest, until);
+                    continue;
+                };
+                next
+            } else {
+                running.next().await
+            };
+            let Some((part, result)) = next else { return };
             match result {
                 Ok(Served::Voted(voted)) => _ = self.replies.insert(part, Some(Ok(voted))),
                 Err(error) => _ = self.replies.insert(part, Some(Err(error))),
@@ -226,8 +240,35 @@ impl<'a> Round<'a> {
         self.error().map_or(Ok(()), Err)
     }
 
+    /// The highest vote so far, if the last part may get an early Finish. An attempt sends at most one.
+    fn vote_for_early_finish(&self, phase: Phase<'_>) -> Option<CommitTimestamp> {
+        let may_send = matches!(phase, Phase::Prepare(..))
+            && !self.is_read_only
+            && self.early_finish.is_none()
+            && early_finish::is_enabled(self.kv);
+        may_send.then(|| early_finish::highest_of_others(&self.votes()))?
+    }
+
+    fn send_early_finish(&mut self, highest: CommitTimestamp, until: Instant) {
+        assert_eq!(self.dropped, 0, "the vote of a dropped keyspace would be missing too");
+        let last = self.replies.iter().find(|(_, reply)| !matches!(reply, Some(Ok(_))));
+        let part = last.expect("one part has no vote").0.clone();
+        let Part { keyspace, keys, spans } = part.clone();
+        let directory = self.kv.cluster.catalog.current();
+        let floor_id =
+            directory.range_of(keyspace, &keys[0]).and_then(|range| directory.floor_id(range.id));
+        let call = Call {
+            header: Header { clock: highest.time.next(), deps: self.deps(), ..self.header.clone() },
+            keyspace,
+            step: Step::EarlyFinish { keys, spans, dropped: self.dropped, highest, floor_id },
+            token: None,
+            timeout: Duration::ZERO,
+        };
+        self.early_finish = Some(EarlyFinish::send(self.kv, part, call, until));
+    }
+
     fn send(
-        &self,
+        &mut self,
         phase: Phase<'_>,
         part: Part,
         until: Instant,
@@ -254,7 +295,18 @@ impl<'a> Round<'a> {
             timeout: Duration::ZERO,
         };
         let delivered = deliver(self.kv, call, part.keys[0].clone(), until);
-        Box::pin(async move { (part, delivered.await) })
+        let commits = matches!(phase, Phase::Finish(Outcome::Committed(_)));
+        let Some(early) = self.early_finish.take_if(|early| commits && early.part == part) else {
+            return Box::pin(async move { (part, delivered.await) });
+        };
+        // Both steps return the same outcome, and the early one may be lost or unused.
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                Ok(voted) = early.reply => (part, Ok(Served::Voted(voted))),
+                served = delivered => (part, served),
+            }
+        })
     }
 
     /// The encoded session for a part. A request without one sees the local writes of the node that received it.

@@ -46,6 +46,14 @@ fn the_layouts_of_steps_never_change() {
 }
 
 #[test]
+fn the_layout_of_an_early_finish_never_changes() {
+    let highest = CommitTimestamp { time: time(9), node: NodeId(1) };
+    let step = sample().scanned("ac", 3).early_finish("a", highest);
+    assert_layout(&step.extensions[0].body, "05 010161 010161010163 02 8080801201 0110");
+    assert!(step.is_early_finish() && !sample().finish("a", committed()).is_early_finish());
+}
+
+#[test]
 fn the_layouts_of_outcomes_never_change() {
     use Abort::*;
     let stored = |outcome| postcard::to_stdvec(&WriteResult::Vote(Vote::Decided(outcome))).unwrap();

@@ -7,7 +7,7 @@ use latitude_range::{
 };
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View};
-use latitude_types::{Key, KeySpan, NodeId, RangeId};
+use latitude_types::{CommitTimestamp, Key, KeySpan, NodeId, RangeId};
 
 use crate::versions::{KEYSPACE, ORIGIN, RANGE, entry, key, operation, time};
 
@@ -25,6 +25,7 @@ pub(super) struct Txn {
     pub(super) birth: u64,
     pub(super) fingerprint: u64,
     pub(super) dropped: u64,
+    pub(super) is_read_only: bool,
     pub(super) whole: Transaction,
 }
 
@@ -189,7 +190,7 @@ impl Txn {
         single.conditions.retain(|condition| condition.span().is_none());
         let keys = single.keys().map(|key| (KEYSPACE, key.clone())).collect();
         let spans = self.whole.spans().iter().map(|span| (KEYSPACE, span.clone())).collect();
-        let reads = Reads { spans, is_read_only: false };
+        let reads = Reads { spans, is_read_only: self.is_read_only };
         let attempt = Attempt { coordinator: NodeId(3), incarnation: 1, keys, reads };
         let (part, dropped) = (Transaction { conditions, writes }, self.dropped);
         self.step(&Step::Prepare(Box::new(Prepare {
@@ -212,6 +213,11 @@ impl Txn {
             dropped: self.dropped,
             outcome,
         })
+    }
+
+    pub(super) fn early_finish(&self, names: &str, highest: CommitTimestamp) -> Operation {
+        let (keys, spans, dropped) = (keys(names), self.spans(names), self.dropped);
+        self.step(&Step::EarlyFinish { keys, spans, dropped, highest, floor_id: Some(KEYSPACE) })
     }
 
     pub(super) fn forget(&self, names: &str) -> Operation {

@@ -20,7 +20,19 @@ impl Values {
         meta: &RangeMeta,
     ) -> bool {
         let WriteResult::Vote(vote) = *done else { return false };
+        if let Vote::Yes(voted) = vote {
+            self.votes.insert(*id, voted);
+        }
         let (mut part, indexes) = match (step, vote) {
+            // It needs this range's yes, and commits one tick after the highest vote, but before its own entry.
+            (Step::EarlyFinish { highest, .. }, _) => {
+                let Some(own) = self.votes.get(id) else { return false };
+                let mut decided = highest.max(*own);
+                decided.time = decided.time.next();
+                let outcome = Outcome::Committed(WriteTime::of_log_write(decided, 0));
+                self.finish(id, outcome);
+                return vote == Vote::Decided(outcome) && decided.time < now;
+            }
             (Step::Finish { .. }, Vote::Decided(outcome)) => {
                 self.finish(id, outcome);
                 return true;
@@ -77,6 +89,7 @@ impl Values {
 
     /// Unlocks the keys of a transaction, and applies its writes if it has committed.
     fn finish(&mut self, id: &OperationId, outcome: Outcome) {
+        self.votes.remove(id);
         for (row, key) in &mut self.keys {
             let Some(write) = key.locks.remove(id) else { continue };
             self.touched.insert(row.clone());
