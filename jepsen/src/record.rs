@@ -4,7 +4,7 @@
 //! operation has these details in its `receipt`, and a stored history is enough to repeat the checks.
 
 use latitude_checker::history::Body;
-use latitude_checker::{History, bank, causes, expiry, locks, serializable, watch};
+use latitude_checker::{History, bank, causes, expiry, locks, reading, serializable, watch};
 use latitude_client::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -25,6 +25,8 @@ pub(crate) enum Record {
     Transfer(serializable::Transfer),
     /// All accounts at one moment.
     Balances(Vec<i64>),
+    Call(reading::Call),
+    Index(reading::IndexRead),
     /// A chain so far. It replaces the earlier records of that chain.
     Steps(causes::Chain),
     Reply(causes::Reply),

@@ -32,7 +32,9 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
         ("watch", "events"),
         ("transfers", "one moment"),
         ("txn-append", "serializable"),
+        ("txn-append", "index"),
         ("txn-bank", "balances"),
+        ("txn-bank", "functions"),
     ];
     for (workload, check) in checks {
         let history = path(&format!("run-{workload}.jsonl"));

@@ -1,4 +1,4 @@
-//! Guests race for rooms, and auditors read snapshots of a bank, during kills, cuts, splits and moves.
+//! Guests race for rooms, and auditors sum up a bank at one moment, during kills, cuts, splits and moves.
 //!
 //! Each region has a *desk* in a range of its own. A guest scans a room's bookings at all desks, and books at its own
 //! desk if there is none. No two guests write the same key, so only the spans keep them apart.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
 use latitude_client::{
-    Client, Commit, Entry, EntryValue, Keyspace, Level, NodeId, Operation, RangeId, Scan,
+    Client, Commit, Entry, EntryValue, Keyspace, Level, NodeId, Operation, RangeId, Reason, Scan,
     Transaction, TypedValue, key,
 };
 use latitude_testbed::{AP, EU, RoundTrips, US};
@@ -43,6 +43,7 @@ struct Run<'a> {
     winners: RefCell<BTreeMap<usize, Bytes>>,
     transfers: Cell<usize>,
     snapshots: Cell<usize>,
+    functions: Cell<usize>,
     is_over: Cell<bool>,
 }
 
@@ -64,6 +65,7 @@ async fn a_room_has_one_winner_and_a_snapshot_has_the_exact_total() -> Result<()
         winners: RefCell::default(),
         transfers: 0.into(),
         snapshots: 0.into(),
+        functions: 0.into(),
         is_over: false.into(),
     };
     Box::pin(run.prepare()).await?;
@@ -77,7 +79,7 @@ async fn a_room_has_one_winner_and_a_snapshot_has_the_exact_total() -> Result<()
     };
     tokio::try_join!(phases, try_join_all(run.clients.iter().map(|client| run.transfer(client))))?;
     Box::pin(run.only_the_winners_are_stored()).await?;
-    eprintln!("races, transfers and snapshots: {:?}", run.counts());
+    eprintln!("races, transfers, snapshots and functions: {:?}", run.counts());
     fixture.passed();
     Ok(())
 }
@@ -87,8 +89,13 @@ impl Run<'_> {
         self.random.borrow_mut().random_range(0..end)
     }
 
-    fn counts(&self) -> [usize; 3] {
-        [self.winners.borrow().len(), self.transfers.get(), self.snapshots.get()]
+    fn counts(&self) -> [usize; 4] {
+        [
+            self.winners.borrow().len(),
+            self.transfers.get(),
+            self.snapshots.get(),
+            self.functions.get(),
+        ]
     }
 
     async fn prepare(&self) -> Result<()> {
@@ -145,8 +152,35 @@ impl Run<'_> {
             let scan = if self.below(2) == 0 { Scan::all() } else { Scan::all().reverse() };
             if let Ok(page) = bank.scan_entries(scan.snapshot()).await {
                 self.check_total(&page.value.entries).with_context(|| format!("at {level:?}"))?;
+                self.snapshots.update(|count| count + 1);
             }
+            Box::pin(self.audit_in_function(&bank))
+                .await
+                .with_context(|| format!("a function at {level:?}"))?;
             sleep(Duration::from_millis(self.below(600) as u64)).await;
+        }
+        Ok(())
+    }
+
+    /// Reads the bank with two scans of one reading function.
+    async fn audit_in_function(&self, bank: &Keyspace) -> Result<()> {
+        let middle = 1 + self.below(ACCOUNTS - 1);
+        let function = bank.read(|view| async move {
+            let mut accounts = Vec::new();
+            for (start, end) in [(middle, ACCOUNTS), (0, middle)] {
+                accounts.extend(view.scan(bank, Scan::span(key!(start), key!(end))).await?);
+            }
+            Ok(accounts)
+        });
+        match Box::pin(function).await {
+            Ok(accounts) => {
+                self.check_total(&accounts)?;
+                self.functions.update(|count| count + 1);
+            }
+            Err(error) => {
+                ensure!(error.reason != Reason::Conflict, "{error}");
+                eprintln!("a function has failed: {error}");
+            }
         }
         Ok(())
     }
@@ -159,7 +193,6 @@ impl Run<'_> {
         let (count, total) = (accounts.len(), balances.sum::<Option<i64>>());
         let is_exact = count == ACCOUNTS && total == Some(BALANCE * ACCOUNTS as i64);
         ensure!(is_exact, "a snapshot has {count} accounts with a total of {total:?}");
-        self.snapshots.update(|count| count + 1);
         Ok(())
     }
 
@@ -225,12 +258,15 @@ impl Run<'_> {
     /// Waits for more successes of each kind than can be in flight now.
     async fn all_make_progress(&self, phase: &str) -> Result<()> {
         let wanted = self.counts().map(|count| count + RACES_AT_ONCE + 1);
-        eventually(&format!("races, transfers and snapshots succeed {phase}"), async || {
-            let counts = self.counts();
-            let is_reached = counts.iter().zip(&wanted).all(|(count, wanted)| count >= wanted);
-            ensure!(is_reached, "{counts:?} of {wanted:?}");
-            Ok(())
-        })
+        eventually(
+            &format!("races, transfers, snapshots and functions succeed {phase}"),
+            async || {
+                let counts = self.counts();
+                let is_reached = counts.iter().zip(&wanted).all(|(count, wanted)| count >= wanted);
+                ensure!(is_reached, "{counts:?} of {wanted:?}");
+                Ok(())
+            },
+        )
         .await
     }
 

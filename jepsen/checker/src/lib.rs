@@ -7,7 +7,7 @@
 //!
 //!   consistency levels   linearizable   sequential   causal
 //!   single guarantees    sessions   causes   counter   set   durability   convergence
-//!   features             expiry   locks   watch   bank   serializable
+//!   features             expiry   locks   watch   bank   serializable   reading
 //!   liveness             availability
 //! ```
 //!
@@ -36,6 +36,7 @@ pub mod locks;
 pub mod mixed;
 mod problem;
 pub mod promise;
+pub mod reading;
 pub mod recorder;
 mod report;
 #[cfg(test)]

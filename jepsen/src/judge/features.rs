@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_checker::history::Body;
+use latitude_checker::reading::{self, Call};
 use latitude_checker::serializable::{self, End, Transfer, Txn};
 use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, watch};
 
@@ -27,6 +28,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let (mut watchers, mut banks, mut chains) = (Vec::<watch::Watcher>::new(), vec![], vec![]);
     let (mut txns, mut transfers, mut snapshots) = (vec![], vec![], vec![]);
     let (mut steps, mut replies) = (BTreeMap::new(), vec![]);
+    let (mut calls, mut index_reads) = (vec![], vec![]);
     for record in records {
         match record {
             Record::Put(put) => puts.push(put),
@@ -42,11 +44,13 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             Record::Txn(txn) => txns.push(txn),
             Record::Transfer(transfer) => transfers.push(transfer),
             Record::Balances(balances) => snapshots.push(balances),
+            Record::Call(call) => calls.push(call),
+            Record::Index(read) => index_reads.push(read),
             Record::Steps(chain) => _ = steps.insert(chain.name.clone(), chain),
             Record::Reply(reply) => replies.push(reply),
         }
     }
-    match workload {
+    let mut checks = match workload {
         Workload::Expiry => {
             vec![to_check("expiry", expiry::check(&puts, &reads, &bounds(history)))]
         }
@@ -61,7 +65,16 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             to_check("total", bank::check(&banks, TRANSFERS_TOTAL)),
             to_check("one moment", bank::check_chains(&chains)),
         ],
-    }
+    };
+    // An upgrade may end so late that few functions have run, or none. Then only violations count.
+    let was_upgrading = calls.contains(&Call::NotEnabled);
+    let functions =
+        (!calls.is_empty()).then(|| to_check("functions", reading::check_calls(&calls)));
+    let index =
+        (!index_reads.is_empty()).then(|| to_check("index", reading::check_index(&index_reads)));
+    let counts = |check: &Check| !(was_upgrading && matches!(check.finding, Finding::Unknown(_)));
+    checks.extend(functions.into_iter().chain(index).filter(counts));
+    checks
 }
 
 fn check_appends(txns: &[Txn]) -> Result<(), Problem> {

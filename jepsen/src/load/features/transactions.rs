@@ -1,6 +1,7 @@
 //! Runs transactions over several ranges: appends to lists, and transfers between counters. Causal writers use the same
 //! ranges.
 
+mod reading;
 mod scans;
 
 use std::time::Duration;
@@ -37,8 +38,14 @@ fn keys(generation: i64) -> Vec<String> {
 }
 
 /// Reads two to four lists, and appends to some of them if none has changed. Every third transaction scans instead.
+/// Some turns write and read the index.
 pub(super) async fn append(mut actor: Actor) -> Result<()> {
     while actor.turn().await {
+        if actor.random.random_ratio(1, 4) {
+            reading::write_item(&mut actor).await?;
+            reading::call(&mut actor).await?;
+            continue;
+        }
         let mut keys = keys(actor.unique_value() / GENERATION_VALUES);
         keys.shuffle(&mut actor.random);
         keys.truncate(actor.random.random_range(2..=4));
@@ -67,6 +74,10 @@ pub(super) async fn append(mut actor: Actor) -> Result<()> {
 pub(super) async fn transfer(mut actor: Actor) -> Result<()> {
     let accounts = keys(0);
     while actor.turn().await {
+        if actor.random.random_ratio(1, 6) {
+            reading::call(&mut actor).await?;
+            continue;
+        }
         if actor.random.random_ratio(1, 3) {
             let level = if actor.random.random() { Level::Strict } else { Level::Sequential };
             snapshot(&mut actor, level, &accounts).await?;
@@ -113,6 +124,7 @@ pub(super) async fn write_causally(mut actor: Actor) -> Result<()> {
 
 /// Records the final state. That fails if a written key stays locked.
 pub(super) async fn read_back(mut actor: Actor, time_limit: Duration) -> Result<()> {
+    reading::read_back(&mut actor, time_limit).await?;
     if actor.shared.workload == Workload::TxnAppend {
         for key in (0..=actor.unique_value() / GENERATION_VALUES).flat_map(keys) {
             Box::pin(scans::read_back(&mut actor, &key, time_limit)).await?;

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 
 use anyhow::{Result, ensure};
 use latitude_checker::bank::{self, Read};
-use latitude_client::{Entry, Level, Session, Transaction};
+use latitude_checker::reading::{Call, check_calls};
+use latitude_client::{Entry, Level, Reason, Session, Transaction};
 use rand::RngExt;
 
 use super::{Actor, CLIENTS, checked_level, number, verdict};
@@ -22,6 +23,7 @@ const BALANCE: i64 = 100;
 pub(super) struct Bank {
     balances: RefCell<Vec<Read>>,
     chains: RefCell<Vec<Read>>,
+    calls: RefCell<Vec<Call>>,
 }
 
 fn accounts(bank: usize) -> [String; 3] {
@@ -99,13 +101,48 @@ impl Bank {
                 written += 1;
             }
             let client = actor.random.random_range(0..u64::from(CLIENTS));
+            if actor.random.random_ratio(1, 4) {
+                Box::pin(self.read_in_function(&mut actor, client)).await?;
+                continue;
+            }
             let read = read(&mut actor, format!("chain {client}"), &links(client)).await?;
             self.chains.borrow_mut().extend(read.map(|(read, _)| read));
         }
         Ok(())
     }
 
+    /// Reads a bank and a client's chain in one reading function, with a request for each key.
+    async fn read_in_function(&self, actor: &mut Actor<'_>, client: u64) -> Result<()> {
+        let level = actor.one_of(&[Level::Strict, Level::Sequential]);
+        let bank = actor.random.random_range(0..BANKS);
+        let (keyspace, keys) =
+            (&actor.keyspace(KEYSPACE, level), &[accounts(bank).to_vec(), links(client)].concat());
+        let function = keyspace.read(|view| async move {
+            let mut values = Vec::new();
+            for key in keys {
+                values.push(view.get(keyspace, key).await?);
+            }
+            Ok(values)
+        });
+        let result = Box::pin(function).await;
+        self.calls.borrow_mut().push(match result.as_ref().map_err(|error| error.reason) {
+            Ok(_) => Call::Served,
+            Err(Reason::Conflict) => Call::Conflict,
+            Err(_) => Call::Failed,
+        });
+        let Ok(values) = result else { return Ok(()) };
+        let values = values.iter().map(|value| value.as_deref().map_or(Ok(0), number));
+        let mut balances = values.collect::<Result<Vec<_>>>()?;
+        let chain = balances.split_off(ACCOUNTS.len());
+        let read =
+            |name, values| Read { name, level: checked_level(level), at: actor.host.now(), values };
+        self.balances.borrow_mut().push(read(format!("bank {bank}"), balances));
+        self.chains.borrow_mut().push(read(format!("chain {client}"), chain));
+        Ok(())
+    }
+
     pub(super) fn judge(&self) -> Result<()> {
+        verdict(Check::Moments, check_calls(&self.calls.borrow()))?;
         verdict(
             Check::Moments,
             bank::check(&self.balances.borrow(), BALANCE * ACCOUNTS.len() as i64),

@@ -1,6 +1,7 @@
 //! A bank and appends to lists over many ranges, beside causal writers. Coordinators and leaders die after each step
 //! of a transaction. One range loses its quorum. Ranges split and move while their keys are locked.
 
+mod reading;
 mod scans;
 
 use std::cell::{Cell, RefCell};
@@ -176,8 +177,11 @@ impl<'a> Run<'a> {
         let crash = move |cluster: &mut Cluster| {
             let victim = with_progress(cluster, progress).into_iter().find_map(|record| {
                 let coordinator = record.attempt.coordinator.0;
-                let mut others =
-                    record.attempt.keys.iter().map(|(_, key)| leaders[&key.as_bytes()[..1]]);
+                let mut others = record
+                    .attempt
+                    .keys
+                    .iter()
+                    .filter_map(|(_, key)| leaders.get(&key.as_bytes()[..1]).copied());
                 if kills_coordinator {
                     Some(coordinator)
                 } else {
@@ -355,6 +359,7 @@ async fn bank(run: &Run<'_>) -> Result<()> {
         scan.boxed_local(),
         add_nothing.boxed_local(),
         check_restores(run).boxed_local(),
+        reading::check_totals(run).boxed_local(),
     ];
     clients.extend((0..CLIENTS).map(transfer).map(FutureExt::boxed_local));
     run.under_faults(clients).await?;
@@ -427,7 +432,11 @@ async fn lists(run: &Run<'_>) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    let mut clients = vec![write_beside.boxed_local()];
+    let mut clients = vec![
+        write_beside.boxed_local(),
+        reading::write_index(run).boxed_local(),
+        reading::query_index(run).boxed_local(),
+    ];
     clients.extend([CLIENTS, CLIENTS + 1].map(scanner).map(FutureExt::boxed_local));
     clients.extend((0..CLIENTS).map(client).map(FutureExt::boxed_local));
     run.under_faults(clients).await?;

@@ -46,12 +46,18 @@ pub(super) async fn scan_and_insert(run: &Run<'_>, process: u64) -> Txn {
     Txn { process, invoked, completed: run.now(), end, steps: last_run.take() }
 }
 
-/// Reads all lists, or the first ones in either direction, at one moment.
+/// Reads all lists, or the first ones in either direction, at one moment: with a snapshot or a reading function.
 pub(super) async fn snapshot(run: &Run<'_>, process: u64, limit: Option<usize>) -> Result<Txn> {
     let query = Query { span: ALL_LISTS, is_reverse: run.below(2) == 0, limit };
     let invoked = run.now();
-    let page = run.at(Level::Strict).scan_entries(query.scan().snapshot()).await?.value;
-    let steps = vec![Access::Snapshot(query.scanned(&page.entries))];
+    let (lists, query) = (&run.at(Level::Strict), &query);
+    let entries = match run.below(2) {
+        0 => lists.scan_entries(query.scan().snapshot()).await?.value.entries,
+        _ => {
+            Box::pin(lists.read(|view| async move { view.scan(lists, query.scan()).await })).await?
+        }
+    };
+    let steps = vec![Access::Snapshot(query.scanned(&entries))];
     Ok(Txn { process, invoked, completed: run.now(), end: End::Committed, steps })
 }
 
