@@ -11,8 +11,8 @@
 
 use std::io;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
 use openraft::RPCTypes;
@@ -34,15 +34,7 @@ impl Group {
     /// Voters that promise a lease do not take part. Do not call this if any voter does: the campaign would
     /// only raise the term.
     pub async fn fail_over(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
-        if self.is_silent() || self.promises_lease() {
-            return Ok(());
-        }
-        let state =
-            self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
-        let (vote, last) = state.await?;
-        if vote.leader_id.node_id != lost || !vote.committed {
-            return Ok(());
-        }
+        let Some((vote, last)) = self.state_under(lost).await? else { return Ok(()) };
         Mark::LeaderSucceeded.hit();
         self.wake_to_elect();
         let successor = match logs_may_differ {
@@ -60,6 +52,27 @@ impl Group {
         }
         let begun = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
         begun.map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// Campaigns out of turn if this replica's log is longer than that of the `first` voter in line. That voter
+    /// would only pass the election on, half a round trip later. Use it only with three voters: more could compete.
+    pub async fn fail_over_if_ahead(&self, lost: ReplicaId, first: ReplicaId) -> io::Result<()> {
+        let Some((vote, last)) = self.state_under(lost).await? else { return Ok(()) };
+        match self.log_end(first, vote, last).await.is_some_and(|end| end < last) {
+            true => self.fail_over(lost, false).await,
+            false => Ok(()),
+        }
+    }
+
+    /// The vote and the end of the log, if this replica still follows `lost` and may take part in an early election.
+    async fn state_under(&self, lost: ReplicaId) -> io::Result<Option<(Vote, Option<LogId>)>> {
+        if self.is_silent() || self.promises_lease() {
+            return Ok(None);
+        }
+        let state =
+            self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
+        let (vote, last) = state.await?;
+        Ok((vote.leader_id.node_id == lost && vote.committed).then_some((vote, last)))
     }
 
     fn promises_lease(&self) -> bool {
@@ -113,32 +126,37 @@ impl Group {
     /// Finds the voter with the longest log in the first quorum that replies. This replica wins a tie.
     async fn longest_log(&self, vote: Vote, last: Option<LogId>) -> ReplicaId {
         let (own, lost, voters) = (self.replica(), vote.leader_id.node_id, self.voters());
-        let next = Vote::new(vote.leader_id.term + 1, own);
-        let request = Request::PreVote((&VoteRequest::<TypeConfig>::new(next, last)).into());
-        let pre_vote = |voter: &ReplicaId| {
-            let (voter, wait) = (*voter, self.settings().vote_timeout());
-            let reply = self.network.peer(voter, Class::Raft).call(
-                RPCTypes::Vote,
-                Class::Raft,
-                &request,
-                wait,
-            );
-            async move { (voter, reply.await) }
-        };
+        let pre_vote =
+            |&voter: &ReplicaId| self.log_end(voter, vote, last).map(move |end| (voter, end));
         let others = voters.iter().filter(|voter| ![own, lost].contains(voter));
         let mut replies: FuturesUnordered<_> = others.map(pre_vote).collect();
         let (mut longest, mut replied) = ((own, last), 1);
         while replied <= voters.len() / 2
             && let Some((voter, reply)) = replies.next().await
         {
-            // A rejected pre-vote also carries the voter's last log id.
-            let Ok(Response::Vote { last, .. }) = reply else { continue };
-            let last = last.map(LogId::from);
+            let Some(last) = reply else { continue };
             replied += 1;
             if last > longest.1 {
                 longest = (voter, last);
             }
         }
         longest.0
+    }
+
+    /// Requests the end of a voter's log with a pre-vote, which even a rejection carries. `None`: there is no reply.
+    fn log_end(
+        &self,
+        voter: ReplicaId,
+        vote: Vote,
+        last: Option<LogId>,
+    ) -> impl Future<Output = Option<Option<LogId>>> + Send + use<> {
+        let next = Vote::new(vote.leader_id.term + 1, self.replica());
+        let request = Request::PreVote((&VoteRequest::<TypeConfig>::new(next, last)).into());
+        let (peer, wait) = (self.network.peer(voter, Class::Raft), self.settings().vote_timeout());
+        let reply = peer.call(RPCTypes::Vote, Class::Raft, &request, wait);
+        async move {
+            let Ok(Response::Vote { last, .. }) = reply.await else { return None };
+            Some(last.map(LogId::from))
+        }
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use latitude_consensus::Transport;
 use latitude_types::{RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
@@ -65,6 +66,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
                 lost.remove(&handle.id());
                 continue;
             };
+            let is_news = lost.get(&handle.id()).is_none_or(|(known, _)| *known != leader);
             let (known, since) = lost.entry(handle.id()).or_insert((leader, Instant::now()));
             if *known != leader {
                 (*known, *since) = (leader, Instant::now());
@@ -74,16 +76,35 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
                 campaigns.push(campaign(&replicas.host, handle, leader));
+            } else if is_news && logs_may_differ(&replicas.host, handle) {
+                campaign_if_ahead(&replicas, handle, leader);
             }
         }
         join_all(campaigns).await;
     }
 }
 
-async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
+fn logs_may_differ(host: &Host, handle: &Replica) -> bool {
     let (now, written) = (host.clock.hybrid().peek(), handle.group.commit_ts_max().time);
-    let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
-    if let Err(error) = handle.group.fail_over(lost, logs_may_differ).await {
+    now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS
+}
+
+/// Saves a message between regions if the only other voter was the spare one, and so cannot win.
+fn campaign_if_ahead(replicas: &Replicas, handle: &Replica, lost: ReplicaId) {
+    let mut others = Vec::from_iter(handle.group.voters());
+    others.retain(|voter| ![lost, handle.group.replica()].contains(voter));
+    if let [first] = others[..]
+        && !replicas.cluster.peers.is_near(first.node)
+    {
+        let handle = handle.clone();
+        // After a failure, this voter still has its own turn.
+        let campaign = async move { drop(handle.group.fail_over_if_ahead(lost, first).await) };
+        replicas.host.tasks.spawn("early campaign", campaign);
+    }
+}
+
+async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
+    if let Err(error) = handle.group.fail_over(lost, logs_may_differ(host, handle)).await {
         tracing::debug!(range = %handle.id(), %error, "the failover election failed");
     }
 }
