@@ -9,6 +9,7 @@ use crate::apply::floors::FloorsInUse;
 use crate::apply::hints::Hints;
 use crate::background::BackgroundBudget;
 use crate::log::{CacheBudget, LogBudget, LogRoom};
+use crate::replication::pacing::spares::Spares;
 use crate::runtime::stages::Stages;
 use crate::snapshot::SnapshotSettings;
 
@@ -25,6 +26,7 @@ pub struct SharedState {
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) log_budget: Arc<LogBudget>,
     log_room: Arc<LogRoom>,
+    spares: Arc<Spares>,
 }
 
 impl Default for SharedState {
@@ -46,6 +48,7 @@ impl SharedState {
             log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             log_budget: Arc::new(LogBudget::new(settings.log_bytes_total())),
             log_room: Arc::default(),
+            spares: Arc::default(),
         }
     }
 
@@ -72,6 +75,11 @@ impl SharedState {
     /// The expiry hints of all replicas.
     pub fn expiry_hints(&self) -> &Hints {
         &self.expiry_hints
+    }
+
+    /// The choice of spare followers that all leaders share.
+    pub fn spares(&self) -> &Arc<Spares> {
+        &self.spares
     }
 
     /// The room for logs that are kept for absent members.

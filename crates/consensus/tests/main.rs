@@ -11,6 +11,7 @@ mod leases;
 mod members;
 mod offers;
 mod overlap;
+mod rests;
 mod slow_links;
 mod snapshots;
 mod waking;

@@ -129,6 +129,7 @@ impl Node {
             .map_err(|error| StartError::Snapshots(error.to_string()))?;
         let background = BackgroundBudget::new(config.limits.background_bytes_per_second);
         let shared = SharedState::new(&config.snapshots, background);
+        shared.spares().set_ranges_min(config.limits.busy_ranges_min);
         let metrics = Metrics::new();
         let (committer, run_committer) =
             Committer::new(TimedFlush { flush, syncs: Arc::clone(&metrics.syncs) });

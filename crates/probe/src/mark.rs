@@ -40,6 +40,8 @@ marks! {
     BatchApplied = "batch-applied",
     /// A leader merges two appends for a follower that its quorum does not need.
     AppendsGathered = "appends-gathered",
+    /// A leader on a busy node sends a spare follower the entries of its rest.
+    FollowerRested = "follower-rested",
     /// A leader sends no commit notice, because a shared heartbeat carries the commit index.
     CommitHeldBack = "commit-held-back",
     /// A former leader's uncommitted entries are truncated.

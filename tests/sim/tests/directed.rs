@@ -43,6 +43,7 @@ mod quiet;
 mod read_ahead;
 mod repair;
 mod restarts;
+mod rests;
 mod returns;
 mod script;
 mod sequential;

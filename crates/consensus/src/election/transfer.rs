@@ -100,8 +100,9 @@ impl Group {
 
     /// On the leader: whether another replica lacks only entries that may be in flight.
     pub fn has_log(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
+        let sent = self.network.pacing.gathered_after(replica).unwrap_or(status.last_index);
         status.caught_up.contains(&replica)
-            || status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
+            || sent.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
     }
 
     /// Whether a voter replies to a new message in time, and has the log up to `index`. [`Self::keeps_up`]

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,6 +15,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::{Group, LogPosition};
+use crate::replication::pacing::AWAITED_FOR;
 use crate::types::{LeaderToken, Proposal, TypeConfig};
 
 /// A proposal that was committed and applied.
@@ -79,6 +81,11 @@ impl Group {
     ) -> Result<impl Future<Output = Result<Appended, ProposeError>> + Send + use<>, ProposeError>
     {
         self.wake_to_append().await;
+        self.network.pacing.on_proposal(self.range());
+        if !self.locks.borrow().is_empty() {
+            // Reads and local writes at the followers wait for the entry that releases a lock.
+            self.prevent_rest(AWAITED_FOR);
+        }
         let (responder, mut commit, complete) = ProgressResponder::<TypeConfig, _>::new();
         let (proposed, commit_time) = (Instant::now(), Arc::new(WakeTime::default()));
         let waker = Waker::from(Arc::clone(&commit_time));
@@ -108,6 +115,11 @@ impl Group {
                 Err(_) => Err(ProposeError::Stopped),
             }
         })
+    }
+
+    /// Paces the range for this long as if the node had few busy ranges, so that none of its followers rests.
+    pub fn prevent_rest(&self, duration: Duration) {
+        self.network.pacing.prevent_rest(duration);
     }
 
     /// Sends entries and commit indexes to all followers without batching for a while. Call it when a request waits for

@@ -198,14 +198,15 @@ impl Group {
     }
 
     /// On the leader: the number of entries that each node has yet to persist. A node that has not matched this
-    /// leader's log yet may lack all of it.
+    /// leader's log yet may lack all of it. A pending batch does not count.
     pub fn lags(&self) -> Vec<(NodeId, u64)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last_index = metrics.last_log_index.unwrap_or(0);
         let lags = metrics.replication.iter().flatten().map(|(replica, matched)| {
             let known = matched.as_ref().or(metrics.purged.as_ref()).map_or(0, |id| id.index);
-            (replica.node, last_index.saturating_sub(known))
+            let sent = self.network.pacing.gathered_after(*replica).unwrap_or(last_index);
+            (replica.node, sent.saturating_sub(known))
         });
         lags.collect()
     }

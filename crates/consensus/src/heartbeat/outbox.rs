@@ -59,6 +59,9 @@ struct Peer {
     readers: usize,
     /// These only carry a commit index.
     commits: BTreeMap<RangeId, Due>,
+    /// These join `commits` at `deferred_until`, the end of a busy node's period.
+    deferred: BTreeMap<RangeId, Due>,
+    deferred_until: Option<Instant>,
     /// The number of messages in flight for reads.
     rounds: usize,
     last_round: Option<Instant>,
@@ -77,7 +80,25 @@ pub(crate) enum Purpose {
     Commits,
 }
 
+/// Adds a heartbeat, unless its range has a later one.
+fn keep_latest(all: &mut BTreeMap<RangeId, Due>, due: Due) {
+    let known = all.entry(due.range).or_insert(due);
+    if (known.leadership, known.commit) <= (due.leadership, due.commit) {
+        *known = due;
+    }
+}
+
 impl Peer {
+    /// Makes the deferred commit indexes due, if their time has come.
+    fn release_deferred(&mut self, now: Instant) {
+        if self.deferred_until.take_if(|until| *until <= now).is_some() {
+            for due in std::mem::take(&mut self.deferred).into_values() {
+                keep_latest(&mut self.commits, due);
+            }
+            self.last_commits = None;
+        }
+    }
+
     /// The time at which the next message for this purpose may leave, if it has any heartbeats.
     fn due(&self, purpose: Purpose, now: Instant) -> Option<Instant> {
         let after = |last: Option<Instant>, pause| last.map_or(now, |last| last + pause);
@@ -117,22 +138,36 @@ impl Outbox {
         self.add(&mut peer.commits, due);
     }
 
+    /// Sends a commit index at `until`, or with those that are already deferred.
+    pub(crate) fn defer_commit(&self, due: Due, until: Instant) {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(due.follower.node).or_default();
+        peer.deferred_until.get_or_insert(until);
+        self.add(&mut peer.deferred, due);
+    }
+
+    /// Whether a commit index of the range is deferred for this node.
+    pub(crate) fn defers(&self, node: NodeId, range: RangeId) -> bool {
+        self.peers.lock().get(&node).is_some_and(|peer| peer.deferred.contains_key(&range))
+    }
+
     fn add(&self, all: &mut BTreeMap<RangeId, Due>, due: Due) {
         if all.is_empty() {
             self.changed.notify_one();
         }
-        let known = all.entry(due.range).or_insert(due);
-        if (known.leadership, known.commit) <= (due.leadership, due.commit) {
-            *known = due;
-        }
+        keep_latest(all, due);
     }
 
     /// Sends the unsent commit indexes of a range at once.
     pub(crate) fn hurry(&self, range: RangeId) {
-        for peer in self.peers.lock().values_mut().filter(|peer| peer.commits.contains_key(&range))
-        {
-            peer.last_commits = None;
-            self.changed.notify_one();
+        for peer in self.peers.lock().values_mut() {
+            if let Some(due) = peer.deferred.remove(&range) {
+                keep_latest(&mut peer.commits, due);
+            }
+            if peer.commits.contains_key(&range) {
+                peer.last_commits = None;
+                self.changed.notify_one();
+            }
         }
     }
 
@@ -146,6 +181,8 @@ impl Outbox {
     fn take_due(&self) -> (Vec<(Purpose, Vec<Due>)>, Option<Instant>) {
         let (now, mut messages, mut next) = (Instant::now(), Vec::new(), None::<Instant>);
         for peer in self.peers.lock().values_mut() {
+            peer.release_deferred(now);
+            next = next.into_iter().chain(peer.deferred_until).min();
             for purpose in [Purpose::Reads, Purpose::Commits] {
                 let Some(due) = peer.due(purpose, now) else { continue };
                 if now < due {

@@ -120,6 +120,8 @@ pub(crate) async fn run(control: Arc<Control>) {
                 continue;
             }
             handle.group.wake();
+            // Each step waits for members to store or apply the log.
+            handle.group.prevent_rest(2 * CHECK_INTERVAL);
             led.insert(handle.id());
             let changing = ranges.entry(handle.id()).or_insert_with(|| ChangeState::new(token));
             if changing.token != token {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_consensus::{BackgroundBudget, Settings, SnapshotSettings};
+use latitude_consensus::{BackgroundBudget, Settings, SnapshotSettings, Spares};
 use latitude_directory::Address;
 use latitude_placement::load::Thresholds;
 use latitude_types::StoreId;
@@ -133,6 +133,8 @@ pub struct Limits {
     /// This many of the most recently used ranges that the node leads never become quiet. They cost
     /// heartbeats, but their next write takes one round trip instead of two.
     pub leaders_kept_awake: usize,
+    /// While the node leads this many busy ranges, their spare followers get entries only every 100 ms.
+    pub busy_ranges_min: usize,
     /// The rate that snapshots, expiry, sweeps, audits and the scrub share.
     pub background_bytes_per_second: u64,
     /// The time in which the scrub verifies all tables once.
@@ -155,6 +157,7 @@ impl Default for Limits {
             unsent_bytes_max: 256 << 20,
             permissions_age_max: Duration::from_secs(86_400),
             leaders_kept_awake: 16,
+            busy_ranges_min: Spares::DEFAULT_RANGES_MIN,
             background_bytes_per_second: BackgroundBudget::DEFAULT_BYTES_PER_SECOND,
             scrub_interval: Duration::from_secs(7 * 86_400),
         }

@@ -10,6 +10,8 @@ use latitude_types::RangeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Replicas;
+
 /// The most writes a second, in all watched ranges that this node leads, for which it does not batch.
 const RATE_MAX: u32 = 300;
 /// Writes may be this far ahead of that rate.
@@ -30,9 +32,18 @@ struct State {
     busy_until: Option<Instant>,
 }
 
+impl Replicas {
+    /// Records that another node serves watches of these ranges. Their followers do not rest, at any rate of writes.
+    pub(crate) fn on_watched(&self, ranges: &[RangeId]) {
+        self.prompt_commits.on_watched(ranges, Instant::now());
+        for handle in ranges.iter().filter_map(|range| self.get(*range)) {
+            handle.group.prevent_rest(WATCHED_FOR);
+        }
+    }
+}
+
 impl PromptCommits {
-    /// Records that another node serves watches of these ranges.
-    pub(crate) fn on_watched(&self, ranges: &[RangeId], now: Instant) {
+    fn on_watched(&self, ranges: &[RangeId], now: Instant) {
         let mut state = self.0.lock();
         state.watched_until.retain(|_, until| now < *until);
         state.watched_until.extend(ranges.iter().map(|range| (*range, now + WATCHED_FOR)));

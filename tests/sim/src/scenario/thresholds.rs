@@ -9,7 +9,7 @@ const ONE_IN: u64 = 5;
 /// The name of a limit, and the change that makes it small.
 type Shrink = (&'static str, fn(&mut Layout));
 
-const SHRINKS: [Shrink; 7] = [
+const SHRINKS: [Shrink; 8] = [
     ("log cache", |layout| layout.snapshots.log_cache_bytes = 512),
     ("snapshot rate", |layout| layout.snapshots.bytes_per_second = 64 << 10),
     ("node quota", |layout| layout.limits.node_unfolded_bytes_max = 8 << 10),
@@ -17,6 +17,7 @@ const SHRINKS: [Shrink; 7] = [
     ("requests", |layout| layout.limits.requests_in_flight_max = 6),
     ("unsent replies", |layout| layout.limits.unsent_bytes_max = 8 << 20),
     ("range size", |layout| layout.thresholds.bytes = 2 << 10),
+    ("busy ranges", |layout| layout.limits.busy_ranges_min = 0),
 ];
 
 /// Shrinks the limits that the layout's seed selects.

@@ -179,6 +179,12 @@ const COUNTERS: &[Reading] = &[
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
         at.services.host.committer.stats().completions()
     }),
+    ("spare_batches", "Batches of log entries that were sent to resting followers", |at| {
+        at.services.replicas.shared.spares().batches()
+    }),
+    ("spare_entries", "Log entries in the batches for resting followers", |at| {
+        at.services.replicas.shared.spares().batched_entries()
+    }),
     ("write_stalls", "Times that the store has stalled all writes", |at| at.backlog.stalls),
     ("shortened_logs", "Raft log truncations", |at| {
         at.services.replicas.snapshots.stats().purges()

@@ -260,7 +260,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
             Poll { passes_stuck, reports_gaps: take_if_present(rest)?.0, ..poll }
         }
         Message::Keep(ranges) => {
-            kv.replicas.prompt_commits.on_watched(&ranges, Instant::now());
+            kv.replicas.on_watched(&ranges);
             ranges.into_iter().for_each(|range| kv.replicas.shared.change_buffers().keep(range));
             return Ok(Bytes::new());
         }
