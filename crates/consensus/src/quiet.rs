@@ -188,8 +188,13 @@ impl Group {
     /// Whether the first proposal of this leadership can save a round trip to another region. It can once an entry of
     /// the leadership is applied: a quorum has then replied, and all earlier entries are applied too.
     pub fn may_skip_first_round(&self, token: LeaderToken) -> bool {
+        self.has_applied_entry_of(token) && self.needs_other_region()
+    }
+
+    /// Whether the last applied entry is of this leadership.
+    pub fn has_applied_entry_of(&self, token: LeaderToken) -> bool {
         let applied = self.raft.metrics().borrow_watched().last_applied;
-        applied.is_some_and(|id| id.leader_id == token.leader_id()) && self.needs_other_region()
+        applied.is_some_and(|id| id.leader_id == token.leader_id())
     }
 
     /// Whether the voters in this node's region are too few for a quorum.

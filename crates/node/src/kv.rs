@@ -79,6 +79,8 @@ pub(crate) struct Kv {
     delta_signals: Arc<DeltaSignals>,
     /// One permit for each page of a query that may be processed at a time.
     queries: Arc<Semaphore>,
+    /// One permit for each transaction whose spans may be walked at a time.
+    walks: Arc<Semaphore>,
 }
 
 impl Kv {
@@ -96,6 +98,7 @@ impl Kv {
             consumers: Arc::default(),
             delta_signals: Arc::default(),
             queries: query::permits(),
+            walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }

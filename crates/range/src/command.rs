@@ -160,6 +160,14 @@ impl Transaction {
         self.conditions.iter().filter_map(Condition::span).cloned().collect()
     }
 
+    /// The index, the span and the mark of each of these conditions.
+    pub(crate) fn marked_spans(&self) -> impl Iterator<Item = (u32, &KeySpan, Timestamp)> {
+        (0..).zip(&self.conditions).filter_map(|(index, condition)| match &condition.expected {
+            Precondition::Unchanged { span, mark } => Some((index, span, *mark)),
+            _ => None,
+        })
+    }
+
     /// The keys of its other conditions.
     pub(crate) fn checked_keys(&self) -> impl Iterator<Item = &Key> {
         let on_keys = self.conditions.iter().filter(|condition| condition.span().is_none());

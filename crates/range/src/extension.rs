@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
+use crate::span_report::SpanReport;
 use crate::step::Step;
 
 /// In an operation or a delta: the TTL in milliseconds, as 8 big-endian bytes.
@@ -27,6 +28,8 @@ pub(crate) const STEP: u16 = 21;
 pub(crate) const CHANGED: u16 = 22;
 /// In an operation: the tag of a request that claims its client id, as 8 big-endian bytes. Since feature level 7.
 pub(crate) const CLAIM: u16 = 23;
+/// In an operation with a Commit or a Prepare: a [`SpanReport`]. Since feature level 8.
+pub(crate) const SPAN_REPORT: u16 = 24;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,6 +71,10 @@ impl Extension {
         Self::of_number(CLAIM, tag)
     }
 
+    pub(crate) fn span_report(report: &SpanReport) -> Self {
+        Self { kind: SPAN_REPORT, body: codec::encode_between(&[], report, 0).into() }
+    }
+
     pub(crate) fn touched(time: WriteTime) -> Self {
         Self { kind: TOUCHED, body: codec::encode_between(&[], &time, 0).into() }
     }
@@ -98,7 +105,8 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
-        } else if !matches!(kind, TRANSACTION | STEP) && extension.number().is_none() {
+        } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT) && extension.number().is_none()
+        {
             let message = format!("its extension {kind} does not have 8 bytes");
             return Err(DecodeError::Damaged { what, message });
         }
@@ -126,6 +134,12 @@ pub(crate) fn transaction(extensions: &[Extension]) -> Result<Option<Transaction
 pub(crate) fn step(extensions: &[Extension]) -> Result<Option<Step>, DecodeError> {
     let found = extensions.iter().find(|extension| extension.kind == STEP);
     found.map(|extension| Step::decode(&extension.body)).transpose()
+}
+
+/// The report of a walk among the extensions.
+pub(crate) fn span_report(extensions: &[Extension]) -> Result<Option<SpanReport>, DecodeError> {
+    let found = extensions.iter().find(|extension| extension.kind == SPAN_REPORT);
+    found.map(|extension| codec::decode_to_end("span report", &extension.body)).transpose()
 }
 
 /// The approximate size of extensions, in bytes.

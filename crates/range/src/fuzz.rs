@@ -16,8 +16,9 @@ use latitude_types::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec;
+use crate::span_report::SpanReport;
 use crate::{
-    Admission, Attempt, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable,
+    Abort, Admission, Attempt, Audit, Body, Condition, Delta, Entry, Expire, Extension, IdTable,
     Operation, Outcome, Position, Precondition, Prepare, Range, RangeMeta, Reader, Reads, Segment,
     SegmentDelta, Since, SpanSet, Staged, Step, Sweep, Transaction, TransactionWrite, ValueRow,
     Write,
@@ -264,6 +265,27 @@ fn steps_of_a_transaction() {
             }
         }
         true
+    });
+}
+
+/// The same for the report of a walk.
+#[test]
+fn reports_of_walks() {
+    let scanned = Condition::unchanged(KeySpan::prefix(b"k"), commit_ts(10).time);
+    let step = Step::Commit(Transaction { conditions: vec![scanned], writes: Vec::new() });
+    let sample = Extension::span_report(&SpanReport {
+        failure: Some((1, Abort::TooManyRows)),
+        expiries: [(0, commit_ts(30).time)].into(),
+        keys: [Key::new(b"k").unwrap()].into(),
+        last_change: commit_ts(10),
+        deps: deps(),
+    });
+    fuzz([sample.body.clone()], |bytes| {
+        let report = Extension { kind: sample.kind, body: bytes.to_vec().into() };
+        let extensions = vec![Extension::step(&step), report];
+        let body = write(vec![Operation { extensions, ..operation(50, Op::Transact) }]);
+        let (engine, mut range) = written(ValueType::Register);
+        apply(&engine, &mut range, &entry(20, body))
     });
 }
 

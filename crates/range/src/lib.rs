@@ -21,7 +21,8 @@
 //! | applying an entry (start here) | `range`, `staged`, `read_set`, `merge`, `split`, `result` |
 //! | retried writes | `ids`, `id_rows` |
 //! | local writes | `overlay`, `fold`, `fold_cache` |
-//! | transactions | `transaction`, `step`, `record`, `key_locks`, `span_set`, `span_check`, `salvage` |
+//! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
+//! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
 //! | reads and watches | `reader`, `query`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
@@ -62,7 +63,11 @@ mod result;
 mod row;
 mod salvage;
 mod span_check;
+mod span_notes;
+mod span_report;
+mod span_rows;
 mod span_set;
+mod span_walk;
 mod split;
 mod staged;
 mod step;
@@ -106,8 +111,10 @@ pub use record::Record;
 pub use result::{ApplyError, Refusal, WriteResult};
 pub use row::{FINISHED, FOLDED, ValueRow};
 pub use salvage::settle_outside_log;
-pub use span_check::{SPAN_BYTES_MAX, SPAN_ROWS_MAX};
+pub use span_notes::{NOTED_BYTES_MAX, NOTED_KEYS_MAX, SpanNotes};
+pub use span_rows::{SPAN_BYTES_MAX, SPAN_ROWS_MAX};
 pub use span_set::{SpanSet, first_key, pieces, span_of_keys};
+pub use span_walk::{SHORT_SPAN_BYTES_MAX, Walked};
 pub use staged::{Prefetched, Staged};
 pub use step::{Abort, Attempt, Outcome, Prepare, Reads, Step, Vote};
 pub use sweep::{Remaining, SweepPlan};

@@ -135,6 +135,7 @@ impl Range {
             extension::FINGERPRINT,
             extension::STEP,
             extension::CLAIM,
+            extension::SPAN_REPORT,
         ];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();

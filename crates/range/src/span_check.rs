@@ -3,34 +3,34 @@
 //! The scan's *mark* is the time of the last entry that it saw. Every later change leaves a row or a tombstone with a
 //! higher commit timestamp, until a sweep drops the tombstone. A prepared write has no row yet, so the caller first
 //! waits for the exclusive locks in the span.
+//!
+//! Reading the spans delays the log. So the leader [walks](crate::span_walk) long ones first, and the step has its report.
 
-use latitude_storage::key::base::{self, RowKind};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use latitude_types::{Key, KeySpan, Timestamp};
 
 use crate::merge::MergeContext;
 use crate::result::ApplyError;
-use crate::row::{ValueRow, size};
+use crate::row::ValueRow;
+use crate::span_report::SpanReport;
+use crate::span_rows::{SpanRows, Tally};
 use crate::staged::Staged;
 use crate::step::Abort;
 
-/// The most rows and tombstones in a transaction's spans in one range. The check delays the log. Votes depend on both
-/// limits, so they are part of the format.
-pub const SPAN_ROWS_MAX: usize = 10_000;
-/// The most bytes in the keys and values of those rows. Dependencies do not count, because replicas differ in them.
-pub const SPAN_BYTES_MAX: usize = 4 << 20;
-/// The number of a key's id rows to skip one by one before a new scan is cheaper.
-const IDS_STEPPED_MAX: usize = 16;
-
 /// Checks the spans of one step, and counts their rows. It changes no row.
-pub(crate) struct SpanCheck {
+pub(crate) struct SpanCheck<'a> {
     context: MergeContext,
-    rows: usize,
-    bytes: usize,
+    report: Option<&'a SpanReport>,
+    /// The commit timestamps of the report's keys that have passed a check. Overlapping spans read each key once.
+    passed: BTreeMap<&'a Key, Timestamp>,
+    stored: Tally,
 }
 
-impl SpanCheck {
-    pub(crate) fn new(context: MergeContext) -> Self {
-        Self { context, rows: 0, bytes: 0 }
+impl<'a> SpanCheck<'a> {
+    pub(crate) fn new(context: MergeContext, report: Option<&'a SpanReport>) -> Self {
+        Self { context, report, passed: BTreeMap::new(), stored: Tally::default() }
     }
 
     /// Returns the reason why the condition with this index fails, if any. Calls `on_row` with each row that it reads.
@@ -40,32 +40,80 @@ impl SpanCheck {
         span: &KeySpan,
         mark: Timestamp,
         staged: &Staged<'_>,
+        on_row: impl FnMut(&ValueRow),
+    ) -> Result<Option<Abort>, ApplyError> {
+        let failed = Some(Abort::Condition(index));
+        if !self.has_all_changes_since(mark) {
+            return Ok(failed);
+        }
+        let Some(report) = self.report else {
+            return self.check_rows(index, span, mark, staged, on_row);
+        };
+        if let Some((_, abort)) = report.failure.filter(|(condition, _)| *condition == index) {
+            return Ok(Some(abort));
+        }
+        let now = self.context.at.commit_ts.time;
+        if report.expiries.get(&index).is_some_and(|expiry| *expiry <= now)
+            || !self.are_keys_as_scanned(report, span, mark, staged, on_row)?
+        {
+            return Ok(failed);
+        }
+        debug_assert!(
+            self.stored.excess().is_some()
+                || self.check_rows(index, span, mark, staged, |_| {}) != Ok(failed),
+            "a report hides no change in {span}"
+        );
+        Ok(None)
+    }
+
+    /// Reads the whole span, up to the first row that has changed or exceeds a limit.
+    fn check_rows(
+        &mut self,
+        index: u32,
+        span: &KeySpan,
+        mark: Timestamp,
+        staged: &Staged<'_>,
         mut on_row: impl FnMut(&ValueRow),
     ) -> Result<Option<Abort>, ApplyError> {
-        if !self.has_all_changes_since(mark) {
-            return Ok(Some(Abort::Condition(index)));
-        }
-        let mut rest = base::value_span(self.context.keyspace, span);
-        let (mut stored, mut ids) = (staged.scan(rest.clone()), 0);
-        while let Some((row_key, bytes)) = stored.next().transpose()? {
-            let Some(base::Row { key, kind, .. }) = base::decode(&row_key) else { continue };
+        let mut rows = SpanRows::new(self.context.keyspace, span, staged);
+        while let Some((key, row)) = rows.next_row()? {
             debug_assert!(span.contains(key.as_bytes()), "the check reads only its span");
-            ids = if kind == RowKind::Value { 0 } else { ids + 1 };
-            if kind == RowKind::Value {
-                let row = ValueRow::decode(&bytes)?;
-                on_row(&row);
-                if !self.is_as_scanned(&row, mark) {
-                    return Ok(Some(Abort::Condition(index)));
-                }
-                if let Some(excess) = self.count(&key, &row) {
-                    return Ok(Some(excess));
-                }
-            } else if ids >= IDS_STEPPED_MAX {
-                rest.start = base::id_span(self.context.keyspace, &key).end;
-                stored = staged.scan(rest.clone());
+            on_row(&row);
+            if !self.is_as_scanned(&row, mark) {
+                return Ok(Some(Abort::Condition(index)));
+            }
+            self.stored += Tally::of_row(&key, &row);
+            if let Some(excess) = self.stored.excess() {
+                return Ok(Some(excess));
             }
         }
         Ok(None)
+    }
+
+    /// Reads the keys of the span that may have changed since the walk.
+    fn are_keys_as_scanned(
+        &mut self,
+        report: &'a SpanReport,
+        span: &KeySpan,
+        mark: Timestamp,
+        staged: &Staged<'_>,
+        mut on_row: impl FnMut(&ValueRow),
+    ) -> Result<bool, ApplyError> {
+        let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
+        for key in report.keys.range::<[u8], _>((Bound::Included(span.start()), end)) {
+            if self.passed.get(key).is_some_and(|changed| *changed <= mark) {
+                continue;
+            }
+            let row = self.context.stored(key, staged)?;
+            if let Some(row) = &row {
+                on_row(row);
+                if !self.is_as_scanned(row, mark) {
+                    return Ok(false);
+                }
+            }
+            self.passed.insert(key, row.map_or(Timestamp::ZERO, |row| row.commit_ts.time));
+        }
+        Ok(true)
     }
 
     /// Step 1: no deletion since the scan has lost its tombstone. A mark from the future would hide every change.
@@ -79,19 +127,5 @@ impl SpanCheck {
     /// register is not removed here, because another transaction may have locked it.
     fn is_as_scanned(&self, row: &ValueRow, mark: Timestamp) -> bool {
         row.commit_ts.time <= mark && !self.context.is_due_register(row)
-    }
-
-    /// Step 3: the work stays within the limits.
-    fn count(&mut self, key: &Key, row: &ValueRow) -> Option<Abort> {
-        debug_assert!(
-            self.rows <= SPAN_ROWS_MAX && self.bytes <= SPAN_BYTES_MAX,
-            "the check ends at the first row above a limit"
-        );
-        self.rows += 1;
-        self.bytes += key.as_bytes().len() + size(&row.content);
-        if self.rows > SPAN_ROWS_MAX {
-            return Some(Abort::TooManyRows);
-        }
-        (self.bytes > SPAN_BYTES_MAX).then_some(Abort::TooManyBytes(self.bytes as u64))
     }
 }

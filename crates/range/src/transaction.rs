@@ -9,6 +9,7 @@ use crate::merge::{Logged, MergeContext};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::ValueRow;
 use crate::span_check::SpanCheck;
+use crate::span_report::SpanReport;
 use crate::staged::Staged;
 use crate::step::Abort;
 
@@ -75,7 +76,7 @@ impl Transaction {
         {
             return Ok(Err(Refusal::InvalidOp));
         }
-        let Checked { abort, mut deps, .. } = self.check(context, staged)?;
+        let Checked { abort, mut deps, .. } = self.check(context, None, staged)?;
         match abort {
             None => {}
             Some(Abort::Condition(condition)) => {
@@ -121,6 +122,7 @@ impl Transaction {
     pub(crate) fn check(
         &self,
         context: MergeContext,
+        report: Option<&SpanReport>,
         staged: &mut Staged<'_>,
     ) -> Result<Checked, ApplyError> {
         let (value_type, mut checked) = (context.value_type, Checked::default());
@@ -131,7 +133,10 @@ impl Transaction {
         if !self.writes.iter().all(is_valid) {
             return Ok(checked.aborted(Abort::InvalidOp));
         }
-        let mut spans = SpanCheck::new(context);
+        if let Some(report) = report {
+            (checked.deps, checked.last_change) = (report.deps.clone(), report.last_change);
+        }
+        let mut spans = SpanCheck::new(context, report);
         for (index, Condition { key, expected }) in (0..).zip(&self.conditions) {
             if let Precondition::Unchanged { span, mark } = expected {
                 // The scan has also read the absent keys.

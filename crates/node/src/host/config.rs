@@ -139,6 +139,10 @@ pub struct Limits {
     pub background_bytes_per_second: u64,
     /// The time in which the scrub verifies all tables once.
     pub scrub_interval: Duration,
+    /// If the scans of a transaction pass more rows and tombstones in a range, its leader checks them in the background.
+    pub short_span_rows_max: usize,
+    /// That check fails beyond this many.
+    pub walked_rows_max: usize,
 }
 
 impl Default for Limits {
@@ -160,6 +164,8 @@ impl Default for Limits {
             busy_ranges_min: Spares::DEFAULT_RANGES_MIN,
             background_bytes_per_second: BackgroundBudget::DEFAULT_BYTES_PER_SECOND,
             scrub_interval: Duration::from_secs(7 * 86_400),
+            short_span_rows_max: 2_000,
+            walked_rows_max: 5_000_000,
         }
     }
 }

@@ -22,6 +22,7 @@ mod relay;
 pub(crate) mod request;
 mod round;
 pub(super) mod settle;
+pub(super) mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,6 +13,7 @@ use latitude_types::{CommitTimestamp, Dependencies, Key, KeyspaceId, OperationId
 use super::{Range, Reply};
 use crate::command::Transaction;
 use crate::entry::{Accesses, Operation};
+use crate::extension;
 use crate::fold::has_folded;
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
@@ -151,7 +152,8 @@ impl Range {
         if !has_folded(&self.meta.origins, &operation.must_fold) {
             return Ok(Err(Refusal::NotFolded));
         }
-        let mut checked = part.check(context, staged)?;
+        let report = extension::span_report(&operation.extensions)?;
+        let mut checked = part.check(context, report.as_ref(), staged)?;
         if checked.may_show_swept {
             checked.deps.join(&self.meta.gc_deps);
             checked.last_change = checked.last_change.max(self.meta.gc_commit_ts);

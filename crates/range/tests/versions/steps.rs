@@ -5,6 +5,7 @@ mod layout;
 mod locks;
 mod spans;
 mod store;
+mod walks;
 
 use latitude_range::{
     Abort, Content, Op, Operation, Outcome, Precondition, RECORD_BYTES_MAX, RECORDS_MAX, Refusal,

@@ -5,6 +5,7 @@ mod folds;
 mod hot_counter;
 mod retries;
 mod spans;
+mod walks;
 
 use std::time::Duration;
 

@@ -7,6 +7,7 @@ use latitude_range::{Extension, Op, Operation, Step, Vote, WriteResult};
 use latitude_types::{
     EXACT_RANGES_MAX, Error, KeySpan, OperationKind, OriginTimestamps, Outcome, Timestamp,
 };
+use tokio::time::Instant;
 
 use super::message::{Call, Voted};
 use crate::kv::meters;
@@ -69,11 +70,15 @@ impl Serving<'_> {
         let write = self.accept_write(OperationKind::Log).await?;
         check_unanswered(write.id)?;
         (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());
+        let walk = self.walk_long_spans().await?;
+        // A walk must not use up the time that a step may wait for locks and folds.
+        let started = if walk.is_some() { Instant::now() } else { self.started };
+        let queued = Serving { started, ..*self };
         let mut written = if matches!(call.step, Step::Prepare(_)) {
             self.add_deltas_of_keys(&mut operation.must_fold);
-            self.prepare_in_turn(operation, call.header.clock).await?
+            queued.prepare_in_turn(operation, walk, call.header.clock).await?
         } else {
-            self.write_in_turn(operation).await?
+            queued.write_in_turn(operation, walk).await?
         };
         // A stored outcome has no dependencies. The current rows include them, unless they were overwritten.
         let reply = &mut written.reply;

@@ -20,7 +20,7 @@ use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::handle::Replica;
-use crate::replica::proposer::{Attempt, Written, not_leader};
+use crate::replica::proposer::{Attempt, Walk, Written, not_leader};
 
 /// The most results stored for one client. They are rewritten with every entry that contains a write of that
 /// client.
@@ -68,11 +68,12 @@ impl Serving<'_> {
         let written = loop {
             if meets_locks {
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                break Box::pin(self.write_in_turn(operation())).await?;
+                break Box::pin(self.write_in_turn(operation(), None)).await?;
             }
             let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
             let proposal =
-                timeout_at(deadline, handle.proposer.propose(operation(), attempt, deadline)).await;
+                timeout_at(deadline, handle.proposer.propose(operation(), None, attempt, deadline))
+                    .await;
             let written = self.proposal_result(proposal)?;
             match written.reply.result {
                 Err(Refusal::FenceInUse) => {}
@@ -110,9 +111,23 @@ impl Serving<'_> {
 
     /// Proposes an operation once. The first poll queues it.
     pub(crate) async fn propose(&self, operation: LogOperation) -> Result<Written, Error> {
+        self.propose_after_walk(operation, None).await
+    }
+
+    /// Like [`Self::propose`], for a step whose spans may have been walked.
+    pub(super) async fn propose_after_walk(
+        &self,
+        operation: LogOperation,
+        walk: Option<Arc<Walk>>,
+    ) -> Result<Written, Error> {
         let (attempt, deadline) = (self.attempt(operation.id)?, self.give_up_at());
+        if let Some(walk) = &walk {
+            // The proposer checks this too, but must then fail all writes of the entry.
+            walk.check_leadership(attempt.leadership)?;
+        }
         self.proposal_result(
-            timeout_at(deadline, self.handle.proposer.propose(operation, attempt, deadline)).await,
+            timeout_at(deadline, self.handle.proposer.propose(operation, walk, attempt, deadline))
+                .await,
         )
     }
 

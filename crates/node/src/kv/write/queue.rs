@@ -22,7 +22,7 @@ use crate::kv::deadlines::Wait;
 use crate::kv::own_writes::WAIT_MAX;
 use crate::kv::serve::{Serving, internal};
 use crate::replica::lock_queue::{Blocker, Place, Rank, Stage};
-use crate::replica::proposer::Written;
+use crate::replica::proposer::{Walk, Written};
 
 /// How often a waiting write checks that its replica still leads a quorum.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -65,10 +65,15 @@ impl Serving<'_> {
     }
 
     /// Proposes a write that takes no lock. After a timeout, its retry keeps its place.
-    pub(crate) async fn write_in_turn(&self, operation: Operation) -> Result<Written, Error> {
+    pub(crate) async fn write_in_turn(
+        &self,
+        operation: Operation,
+        walk: Option<Arc<Walk>>,
+    ) -> Result<Written, Error> {
         let (id, arrivals) = (operation.id, &self.kv.lock_arrivals);
         let as_waiter = arrivals.lock().first(id, self.kv.host.clock.estimate());
-        let written = self.propose_in_turn(operation, Rank { as_waiter, as_holder: None }).await?;
+        let written =
+            self.propose_in_turn(operation, walk, Rank { as_waiter, as_holder: None }).await?;
         arrivals.lock().passed(&id);
         Ok(written)
     }
@@ -77,6 +82,7 @@ impl Serving<'_> {
     pub(crate) async fn prepare_in_turn(
         &self,
         operation: Operation,
+        walk: Option<Arc<Walk>>,
         arrival: Timestamp,
     ) -> Result<Written, Error> {
         // HAZARD: a leader of an older release ranks holders by birth, so no waiter may rank later than that.
@@ -84,11 +90,16 @@ impl Serving<'_> {
         let as_waiter = if is_enabled { arrival } else { operation.id.birth };
         let locks = Arc::clone(&self.handle.group.locks().borrow());
         self.handle.lock_queue.forget_ended(&locks);
-        self.propose_in_turn(operation, Rank { as_waiter, as_holder: Some(arrival) }).await
+        self.propose_in_turn(operation, walk, Rank { as_waiter, as_holder: Some(arrival) }).await
     }
 
     /// Proposes an operation after its folds, once no lock is in its way.
-    async fn propose_in_turn(&self, operation: Operation, rank: Rank) -> Result<Written, Error> {
+    async fn propose_in_turn(
+        &self,
+        operation: Operation,
+        walk: Option<Arc<Walk>>,
+        rank: Rank,
+    ) -> Result<Written, Error> {
         let takes_locks = rank.as_holder.is_some();
         let mut accesses = operation.accesses().map_err(|error| internal(error.into()))?;
         let until = if takes_locks { self.give_up_at() } else { self.end_of_short_wait() };
@@ -98,7 +109,7 @@ impl Serving<'_> {
             // After a refusal, the old place has kept younger writes back until here.
             drop(place.take());
             self.wait_for_turn(&mut entered, &operation, until).await?;
-            let mut proposal = pin!(self.propose(operation.clone()));
+            let mut proposal = pin!(self.propose_after_walk(operation.clone(), walk.clone()));
             // The first poll queues the proposal, ahead of the writes that wait for this place.
             let polled = futures::poll!(&mut proposal);
             if takes_locks && *entered.stage.borrow() == Stage::Waiting {

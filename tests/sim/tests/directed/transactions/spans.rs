@@ -6,7 +6,11 @@ use super::super::transaction_reads::log_index;
 use super::*;
 
 /// The condition that a span has not changed from now on.
-async fn scanned(script: &Script, start: &str, end: &str) -> Result<wire::CommitCondition> {
+pub(super) async fn scanned(
+    script: &Script,
+    start: &str,
+    end: &str,
+) -> Result<wire::CommitCondition> {
     let scan = wire::Scan {
         start: start.to_owned().into(),
         end: Some(end.to_owned().into()),
@@ -26,7 +30,7 @@ fn condition(key: &str, expected: Expected) -> wire::CommitCondition {
     wire::CommitCondition { condition: Some(condition), ..wire::CommitCondition::default() }
 }
 
-fn commit_if(
+pub(super) fn commit_if(
     conditions: &[&wire::CommitCondition],
     writes: Vec<wire::CommitWrite>,
 ) -> wire::Command {
@@ -35,7 +39,7 @@ fn commit_if(
     wire::Command { timeout_ms: 6_000, ..command(Level::Strict, commit) }
 }
 
-fn ensure_failed(sent: Sent) -> Result<()> {
+pub(super) fn ensure_failed(sent: Sent) -> Result<()> {
     let result = result(sent)?;
     ensure!(result.failed == Some(Failed::FailedCondition(0)), "{result:?}");
     Ok(())
@@ -280,7 +284,6 @@ fn a_wrong_or_too_large_span_gets_a_typed_error() {
             ("", ending(Some("a".into())), 1, Reason::ArgumentInvalid, "no key"),
             ("", ending(None), 513, Reason::BatchTooLarge, "1026 or more ranges"),
             ("", ending(Some("f".repeat(4096).into())), 64, Reason::BatchTooLarge, "262208 bytes"),
-            ("", mark.clone(), 1001, Reason::BatchTooLarge, "the limit is 10000"),
             ("", mark.clone(), 1025, Reason::BatchTooLarge, "1025 or more conditions"),
         ] {
             let wrong = condition(key, Expected::Span(mark));
