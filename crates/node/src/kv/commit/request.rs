@@ -7,7 +7,7 @@ use latitude_consistency::{Plan, Route, Token};
 use latitude_directory::{Directory, KeyspaceRecord, SCANS_LEVEL};
 use latitude_range::{
     Attempt, Condition, Extension, Op, Precondition, Prepare, Step, Transaction, TransactionWrite,
-    span_of_keys,
+    first_key, span_of_keys,
 };
 use latitude_rpc::ITEMS_MAX;
 use latitude_rpc::pb::v1;
@@ -33,6 +33,9 @@ pub(crate) struct Commit {
     pub(crate) request: Request,
     pub(crate) conditions: Vec<(Arc<KeyspaceRecord>, Condition)>,
     pub(crate) writes: Vec<(Arc<KeyspaceRecord>, TransactionWrite)>,
+    first_keyspace: Arc<KeyspaceRecord>,
+    /// The client's indexes of the marks whose spans can hold no key. They always hold, so `conditions` omits them.
+    keyless: Vec<u32>,
 }
 
 impl Kv {
@@ -49,7 +52,8 @@ impl Kv {
             Error::new(Reason::Malformed, format!("an item of the transaction has no {part}"))
         };
         let (mut conditions, mut writes) = (Vec::new(), Vec::new());
-        for item in &wire.conditions {
+        let (mut keyless, mut keyless_start) = (Vec::new(), None);
+        for (index, item) in (0u32..).zip(&wire.conditions) {
             let condition = item.condition.as_ref().ok_or_else(|| missing("condition"))?;
             if let Some(v1::condition::Expected::Span(mark)) = &condition.expected {
                 let condition = span_condition(&condition.key, mark)?;
@@ -58,13 +62,18 @@ impl Kv {
                     .keyspace_of_item(command, &item.keyspace, mark.keyspace_id, started)
                     .await
                     .map_err(|error| self.explain_mark(mark, error))?;
-                conditions.push((keyspace, condition));
+                if let Some(condition) = condition {
+                    conditions.push((keyspace, condition));
+                } else {
+                    keyless.push(index);
+                    keyless_start.get_or_insert((keyspace, first_key(&KeySpan::all())));
+                }
                 continue;
             }
             let keyspace =
                 self.keyspace_of_item(command, &item.keyspace, item.keyspace_id, started).await?;
             let condition = transaction::condition(condition, keyspace.value_type)
-                .map_err(|error| with_key(error, wire, conditions.len(), &keyspace))?;
+                .map_err(|error| with_key(error, wire, index as usize, &keyspace))?;
             conditions.push((keyspace, condition));
         }
         let (ttl, mut written) = (command.ttl_ms.map(ttl_of).transpose()?, BTreeSet::new());
@@ -73,7 +82,7 @@ impl Kv {
                 self.keyspace_of_item(command, &item.keyspace, item.keyspace_id, started).await?;
             let write = item.write.as_ref().ok_or_else(|| missing("write"))?;
             let write = transaction::write(write, ttl, &keyspace).map_err(|error| {
-                with_key(error, wire, conditions.len() + writes.len(), &keyspace)
+                with_key(error, wire, wire.conditions.len() + writes.len(), &keyspace)
             })?;
             if matches!(&write.op, Op::Edit(edit) if edit.report) {
                 let message = "an edit in this transaction cannot have a report: read the key in the transaction";
@@ -84,15 +93,18 @@ impl Kv {
             }
             writes.push((keyspace, write));
         }
-        let (keyspace, key) = items(&conditions, &writes).next().ok_or_else(transaction::empty)?;
+        let first = items(&conditions, &writes)
+            .next()
+            .map(|(keyspace, key)| (Arc::clone(keyspace), key.clone()));
+        let (first_keyspace, key) = first.or(keyless_start).ok_or_else(transaction::empty)?;
         // Only now is the directory known to be loaded.
         features::check_operation(&self.cluster, command)?;
         let cluster = self.cluster.id().ok_or_else(|| self.cluster.not_joined())?;
-        let (operation, timeout) = (write_at(key, None), self.host.config.limits.default_timeout);
+        let (operation, timeout) = (write_at(&key, None), self.host.config.limits.default_timeout);
         let mut request = Request::with_operation(
             operation,
             command.clone(),
-            keyspace,
+            &first_keyspace,
             cluster,
             started,
             timeout,
@@ -102,7 +114,7 @@ impl Kv {
             .flat_map(|(keyspace, _)| keyspace.id.0.to_be_bytes())
             .collect();
         request.fingerprint = Some(xxh3_64_with_seed(&ids, request.fingerprint.unwrap_or(0)));
-        let commit = Commit { request, conditions, writes };
+        let commit = Commit { request, conditions, writes, first_keyspace, keyless };
         commit.check_spans(&self.cluster.catalog.current())?;
         if bytes > KEY_BYTES_MAX {
             transaction::check_limit(commit.key_bytes(), KEY_BYTES_MAX, "bytes of keys")?;
@@ -140,7 +152,17 @@ impl Kv {
 
 impl Commit {
     pub(crate) fn first_keyspace(&self) -> &KeyspaceRecord {
-        items(&self.conditions, &self.writes).next().expect("a transaction has a key").0
+        &self.first_keyspace
+    }
+
+    /// Whether it has only marks whose spans can hold no key.
+    pub(super) fn is_keyless(&self) -> bool {
+        self.conditions.is_empty() && self.writes.is_empty()
+    }
+
+    /// Converts an index in `conditions` to the one in the client's request.
+    pub(super) fn requested_index(&self, index: u32) -> u32 {
+        self.keyless.iter().fold(index, |index, omitted| index + u32::from(*omitted <= index))
     }
 
     /// All single keys, sorted and distinct.
@@ -254,7 +276,8 @@ impl Request {
     }
 }
 
-fn span_condition(key: &[u8], mark: &v1::SpanMark) -> Result<Condition, Error> {
+/// `None` if the span can hold no key, like the range before a split at the key `00`.
+fn span_condition(key: &[u8], mark: &v1::SpanMark) -> Result<Option<Condition>, Error> {
     let invalid = |fault: &str| {
         let message =
             format!("a condition on a span {fault}: send only a mark that a scan has returned");
@@ -266,9 +289,11 @@ fn span_condition(key: &[u8], mark: &v1::SpanMark) -> Result<Condition, Error> {
     if mark.keyspace_id == 0 {
         return Err(invalid("has no keyspace id"));
     }
-    let span =
-        span_of_keys(&mark.start, mark.end.as_deref()).ok_or_else(|| invalid("covers no key"))?;
-    Ok(Condition::unchanged(span, Timestamp(mark.mark)))
+    if mark.end.as_ref().is_some_and(|end| *end <= mark.start) {
+        return Err(invalid("covers no key, because its end is not above its start"));
+    }
+    let span = span_of_keys(&mark.start, mark.end.as_deref());
+    Ok(span.map(|span| Condition::unchanged(span, Timestamp(mark.mark))))
 }
 
 /// Names the key and the keyspace in the error of an item. `index` counts the conditions, then the writes.
@@ -285,9 +310,9 @@ fn with_key(mut error: Error, wire: &v1::Commit, index: usize, keyspace: &Keyspa
 fn items<'a>(
     conditions: &'a [(Arc<KeyspaceRecord>, Condition)],
     writes: &'a [(Arc<KeyspaceRecord>, TransactionWrite)],
-) -> impl Iterator<Item = (&'a KeyspaceRecord, &'a Key)> {
-    let checked = conditions.iter().map(|(keyspace, condition)| (&**keyspace, &condition.key));
-    checked.chain(writes.iter().map(|(keyspace, write)| (&**keyspace, &write.key)))
+) -> impl Iterator<Item = (&'a Arc<KeyspaceRecord>, &'a Key)> {
+    let checked = conditions.iter().map(|(keyspace, condition)| (keyspace, &condition.key));
+    checked.chain(writes.iter().map(|(keyspace, write)| (keyspace, &write.key)))
 }
 
 /// A range's parts of the items of a keyspace, and their indexes.

@@ -291,6 +291,17 @@ fn a_wrong_or_too_large_span_gets_a_typed_error() {
             ensure_refused(&sent, reason)?;
             ensure!(sent.as_ref().is_err_and(|error| error.message.contains(text)), "{sent:?}");
         }
+        // No key is below 00, but a scan returns this mark.
+        let keyless = scanned(script, "", "\0").await?;
+        let failing = condition("b0", Expected::Exists(false));
+        for (conditions, failed) in [
+            (vec![&keyless], None),
+            (vec![&keyless, &span], None),
+            (vec![&keyless, &span, &keyless, &failing, &keyless], Some(Failed::FailedCondition(3))),
+        ] {
+            let result = result(script.host.send(1, commit_if(&conditions, Vec::new())).await)?;
+            ensure!((result.applied, result.failed) == (failed.is_none(), failed), "{result:?}");
+        }
         // A retry has its first result, although it has changed its own span.
         let booking = with_id(script, 1, commit_if(&[&span], vec![add("c", 1), add("x", 1)]));
         for node in [1, 2] {
