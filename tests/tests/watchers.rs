@@ -25,6 +25,7 @@ async fn watches_are_limited_in_number_and_memory_and_end_when_the_node_stops() 
     node.serves().await?;
     let client = Raw::to(node.address())?.client();
     a_connection_with_its_limit_of_watches_still_serves_commands(&node, &client).await?;
+    a_slow_watch_leaves_the_shared_polls_and_loses_no_event(&node, &client).await?;
     clients_that_never_read_delay_no_other(&node, &client).await?;
 
     let watch = Watch::established(&client, span("a", "b")).await?;
@@ -63,15 +64,45 @@ async fn a_connection_with_its_limit_of_watches_still_serves_commands(
     .await
 }
 
+/// Small windows leave the unread bytes in the node.
+fn with_small_windows(node: &Single) -> Result<Endpoint> {
+    Ok(Endpoint::from_shared(format!("http://{}", node.address()))?
+        .initial_stream_window_size(1 << 10)
+        .initial_connection_window_size(1 << 20))
+}
+
+async fn a_slow_watch_leaves_the_shared_polls_and_loses_no_event(
+    node: &Single,
+    client: &Node,
+) -> Result<()> {
+    let narrow = Node::new(with_small_windows(node)?.connect_lazy());
+    let _first = Watch::established(client, span("s", "t")).await?;
+    let mut slow = Watch::established(&narrow, span("s", "t")).await?;
+    let mut fast = Watch::established(client, span("s", "t")).await?;
+    let shared_before = metric(node, "latitude_watch_shared_events_total").await?;
+    // Three watches keep 24 KiB of events.
+    let keys: Vec<_> = (0..30).map(|number| format!("s{number}")).collect();
+    for key in &keys {
+        execute(client, "default", raw::put(key, vec![7; 2 << 10])).await?;
+        fast.until(|frame| frame.events.iter().any(|event| event.key == *key)).await?;
+    }
+    ensure!(metric(node, "latitude_watch_shared_events_total").await? > shared_before);
+    let mut received: Vec<String> = Vec::new();
+    while received.last().is_none_or(|key| key != "s29") {
+        received.extend(
+            slow.next().await?.events.iter().map(|event| event.key.escape_ascii().to_string()),
+        );
+    }
+    ensure!(received == keys, "{received:?}");
+    Ok(())
+}
+
 async fn clients_that_never_read_delay_no_other(node: &Single, client: &Node) -> Result<()> {
     for row in 0..ROWS {
         execute(client, "default", raw::put(&format!("k{row}"), vec![7; 64 << 10])).await?;
     }
     let everything = v1::WatchRequest { initial: true, ..span("k", "l") };
-    // The small windows leave the unread bytes in the node.
-    let endpoint = Endpoint::from_shared(format!("http://{}", node.address()))?
-        .initial_stream_window_size(1 << 10)
-        .initial_connection_window_size(1 << 20);
+    let endpoint = with_small_windows(node)?;
     let connections: Vec<_> = (0..4).map(|_| Node::new(endpoint.connect_lazy())).collect();
     let unread = connections.iter().cycle().take(1000).map(|connection| {
         eventually("a watch opens", async || Ok(Watch::open(connection, everything.clone()).await?))

@@ -51,6 +51,7 @@ use self::commit::{Transactions, monitor};
 use self::expiry::Expirer;
 use self::meters::Meters;
 use self::watch::keeper::{self, DeltaSignals};
+use self::watch::shared::SharedWatches;
 use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -77,6 +78,7 @@ pub(crate) struct Kv {
     /// The consumers, as this node last read them.
     pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
     delta_signals: Arc<DeltaSignals>,
+    watches: Arc<SharedWatches>,
     /// One permit for each page of a query that may be processed at a time.
     queries: Arc<Semaphore>,
     /// One permit for each transaction whose spans may be walked at a time.
@@ -97,6 +99,7 @@ impl Kv {
             expirer: Arc::default(),
             consumers: Arc::default(),
             delta_signals: Arc::default(),
+            watches: Arc::default(),
             queries: query::permits(),
             walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),

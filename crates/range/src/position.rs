@@ -183,6 +183,31 @@ impl Position {
         self.replace(span, Mark { since, seen, unfolded });
     }
 
+    /// Whether the mark of a key covers the log entry at this time.
+    pub fn has_sent(&self, key: &[u8], entry: Timestamp) -> bool {
+        self.at(key).is_some_and(|mark| mark.since >= Since::After(entry))
+    }
+
+    /// Whether no key has an earlier mark than in another position of the same keys.
+    pub fn has_reached(&self, other: &Self) -> bool {
+        let since = |position: &Self, key: &[u8]| position.at(key).map(|mark| mark.since);
+        self.marks.keys().chain(other.marks.keys()).all(|key| since(self, key) >= since(other, key))
+    }
+
+    /// Sets the mark of the watched keys in a span, except where it is later.
+    pub fn raise(&mut self, span: &KeySpan, time: Timestamp) {
+        let since = Since::After(time);
+        if self.marks.len() == 1 && *span == self.span {
+            // The usual case needs no allocation.
+            self.marks.values_mut().for_each(|mark| mark.since = mark.since.max(since));
+            return;
+        }
+        let earlier = self.marks_within(span).into_iter().filter(|(_, mark)| mark.since < since);
+        let raised: Vec<_> =
+            earlier.map(|(span, mark)| (span, Mark { since, ..mark.clone() })).collect();
+        raised.into_iter().for_each(|(span, mark)| self.replace(&span, mark));
+    }
+
     fn replace(&mut self, span: &KeySpan, mark: Mark) {
         let Some(span) = span.intersection(&self.span) else { return };
         let after = span.end().and_then(|end| Some((end, self.at(end)?.clone())));
@@ -363,6 +388,25 @@ mod tests {
             prop_assert_eq!(Position::decode(&appended), Ok(position.clone()));
             prop_assert_eq!(Position::decode(&position.encode_compact()), Ok(position.clone()));
             prop_assert_eq!(Position::decode(&position.encode()), Ok(position));
+        }
+
+        #[test]
+        fn a_raised_position_has_the_highest_mark_of_each_key(
+            marks in prop::collection::vec((2..6u8, 7..10u8, 0..4u64), 0..8),
+        ) {
+            let (mut position, mut model) = (position(), [None; 9]);
+            for (start, end, time) in marks {
+                let before = position.clone();
+                position.raise(&KeySpan::new(&[start], Some(&[end])).unwrap(), Timestamp(time));
+                for mark in &mut model[usize::from(start)..usize::from(end)] {
+                    *mark = Some(time).max(*mark);
+                }
+                prop_assert!(position.has_reached(&before));
+                prop_assert_eq!(before.has_reached(&position), before == position);
+            }
+            for (key, mark) in (0u8..).zip(model) {
+                prop_assert_eq!(position.has_sent(&[key], Timestamp(2)), mark >= Some(2));
+            }
         }
     }
 

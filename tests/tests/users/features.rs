@@ -167,7 +167,10 @@ async fn a_cache_ends_with_its_right(it: &Secured, root: &Node) -> Result<()> {
 async fn a_watch_ends_with_its_right(it: &Secured, ada: &Node, root: &Node) -> Result<()> {
     ensure_refused("a wider span", Watch::open(ada, span("k", "m")).await, PermissionDenied)?;
     ensure_refused("`write` alone", Watch::open(ada, span("g/w", "g/x")).await, PermissionDenied)?;
+    // The next three watches share their polls, which the second one starts.
+    let _first = Watch::established(root, span("g/r1", "g/r2")).await?;
     let written = Watch::established(ada, span("g/r1", "g/r2")).await?;
+    let mut of_root = Watch::established(root, span("g/r1", "g/r2")).await?;
     let idle = Watch::established(ada, span("g/r2", "g/r3")).await?;
     let mut kept = Watch::established(ada, span("k", "l")).await?;
     it.root("admin user revoke ada reader", "")?;
@@ -178,11 +181,17 @@ async fn a_watch_ends_with_its_right(it: &Secured, ada: &Node, root: &Node) -> R
         let error = watch.end().await?;
         ensure!(error.reason == PermissionDenied, "{error:?}");
     }
+    of_root.until(|frame| !frame.events.is_empty()).await?;
     kept.until(|frame| !frame.events.is_empty()).await.map(drop)
 }
 
 async fn a_watch_waits_for_bandwidth(it: &Secured, ada: &Node, root: &Node) -> Result<()> {
     let has_event = |frame: &v1::WatchFrame| !frame.events.is_empty();
+    // With this many watches, the shared polls have room for the large value.
+    let mut unlimited = Vec::new();
+    for _ in 0..8 {
+        unlimited.push(Watch::established(root, span("k", "l")).await?);
+    }
     let mut watch = Watch::established(ada, span("k", "l")).await?;
     it.root("admin user set ada --bandwidth 1000/600m", "")?;
     // The debt reaches the limit's home in the background, so a second large value may still pass.
@@ -194,6 +203,10 @@ async fn a_watch_waits_for_bandwidth(it: &Secured, ada: &Node, root: &Node) -> R
         Ok(())
     })
     .await?;
+    execute(root, "default", raw::put("k0", "v")).await?;
+    for watch in &mut unlimited {
+        watch.until(|frame| frame.events.iter().any(|event| event.key == "k0")).await?;
+    }
     it.root("admin user set ada --bandwidth none", "")?;
     watch.until(has_event).await.map(drop)
 }

@@ -9,8 +9,6 @@
 //!                                   with an unread frame are closed       ends its watch
 //! ```
 
-mod pace;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::pace::Pace;
 use crate::api::backpressure::{Held, ReplyBudget, Unsent};
 use crate::api::connections::{Connection, STUCK_INTERVAL};
+use crate::kv::watch::pace::SMALL_FRAME_LEN;
 
 const NODE_WATCHES_MAX: usize = 10_000;
 const USER_WATCHES_MAX: usize = 1_000;
@@ -32,8 +29,6 @@ const USER_WATCHES_MAX: usize = 1_000;
 const RANGES_PER_WATCH: usize = 64;
 /// Each watch takes an HTTP/2 stream. Without this limit, the connection's other calls would wait for one forever.
 pub(crate) const CONNECTION_WATCHES_MAX: usize = 1_024;
-/// A frame of at most this size is always sent, so heartbeats and small events pass while the memory is short.
-pub(crate) const SMALL_FRAME_LEN: usize = 4 << 10;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The open watches of this node.
@@ -42,7 +37,6 @@ pub(crate) struct Watches {
     /// The soft limit for unsent frames, in bytes. The hard limit is twice as high.
     bytes_max: usize,
     open: Mutex<Open>,
-    pace: Pace,
 }
 
 #[derive(Default)]
@@ -87,7 +81,7 @@ struct Outbox {
 impl Watches {
     pub(crate) fn new(budget: &Arc<ReplyBudget>) -> Self {
         let frames = Arc::new(Unsent::new(Arc::clone(budget)));
-        Self { frames, bytes_max: budget.max() / 4, open: Mutex::default(), pace: Pace::default() }
+        Self { frames, bytes_max: budget.max() / 4, open: Mutex::default() }
     }
 
     /// The number of open watches.
@@ -192,13 +186,6 @@ impl Slot {
         !self.watches.is_exceeded()
     }
 
-    /// Counts a frame with events. Returns the earliest time for the next frame, if that must wait.
-    pub(crate) fn next_turn(&self) -> Option<Instant> {
-        let (cores, now) = (Handle::current().metrics().num_workers(), Instant::now());
-        let wait = self.watches.pace.count(cores, now);
-        (!wait.is_zero()).then(|| now + wait)
-    }
-
     /// Waits until the connection has sent the last frame.
     pub(crate) async fn sent(&self) {
         while self.outbox.unsent.lock().is_some() {
@@ -209,6 +196,7 @@ impl Slot {
     /// Counts an encoded frame until the connection has sent it. The previous frame must be sent.
     pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, Error> {
         let Watches { frames, bytes_max, .. } = &*self.watches;
+        // Heartbeats and small events pass while the memory is short.
         if bytes.len() > SMALL_FRAME_LEN && frames.held() > 2 * bytes_max {
             let message =
                 "the node holds too many unread events: resume the watch from its position";

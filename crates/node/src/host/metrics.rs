@@ -141,6 +141,7 @@ pub(crate) struct Metrics {
     pub(crate) local_writes: LocalWrites,
     audits: Family<AuditLabels, Counter>,
     watch_events: Family<EventLabels, Counter>,
+    watch_shared_events: Counter,
 }
 
 /// From a tenth of a millisecond to 13 s.
@@ -180,6 +181,7 @@ impl Metrics {
             local_writes: LocalWrites::default(),
             audits: Family::default(),
             watch_events: Family::default(),
+            watch_shared_events: Counter::default(),
         }
     }
 
@@ -311,6 +313,11 @@ impl Metrics {
             "Events sent to watches; a merged one may stand for several changes",
             self.watch_events.clone(),
         );
+        registry.register(
+            "watch_shared_events",
+            "Events sent to watches from polls that several watches share",
+            self.watch_shared_events.clone(),
+        );
     }
 
     pub(crate) fn count_slow(&self, longest: Stage, requests: u64) {
@@ -338,9 +345,14 @@ impl Metrics {
         self.audits.get_or_create(&AuditLabels { verdict }).inc();
     }
 
-    pub(crate) fn observe_events(&self, events: &[v1::Event]) {
-        let merged = events.iter().filter(|event| event.merged).count();
-        self.count_events(merged, events.len() - merged);
+    pub(crate) fn observe_events<'a>(
+        &self,
+        events: impl Iterator<Item = &'a v1::Event> + Clone,
+        shared: usize,
+    ) {
+        let merged = events.clone().filter(|event| event.merged).count();
+        self.count_events(merged, events.count() - merged);
+        self.watch_shared_events.inc_by(shared as u64);
     }
 
     fn count_events(&self, merged: usize, others: usize) {

@@ -8,15 +8,19 @@
 //!
 //! A [`poll`] names keys and their marks, and returns the changes after them, or waits for one. Replicas keep no
 //! state for a watch, so a [`cursor`] can send its next poll to any of them. Polls run only while the client reads:
-//! a slow client costs a position, and no queue.
+//! a slow client costs a position, and no queue. Watches of the same keys use [`shared`] polls.
 
 mod cursor;
+pub(crate) mod frame;
 mod held;
 pub(crate) mod keeper;
 mod local;
+pub(crate) mod pace;
 mod passed;
 pub(crate) mod poll;
+mod recent;
 mod rows;
+pub(crate) mod shared;
 mod step;
 mod unfolded;
 
@@ -39,8 +43,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::cursor::{Cursor, FRAME_BYTES};
+use self::frame::{Frame, SharedEvent};
 use self::held::HeldKeys;
 use self::poll::Polled;
+use self::shared::{Member, Reader};
 use super::{Kv, features, lookup, sessions, values};
 use crate::streams::unmet_logs;
 
@@ -82,6 +88,9 @@ pub(crate) struct Watch {
     /// All changes up to this time have been returned by the cursors that have caught up.
     complete_to: Timestamp,
     stalled: BTreeSet<KeySpan>,
+    member: Option<Member>,
+    /// Set while shared polls replace the cursors.
+    reader: Option<Reader>,
     next: Unsent,
     sent: Sent,
 }
@@ -90,6 +99,9 @@ pub(crate) struct Watch {
 #[derive(Default)]
 struct Unsent {
     events: Vec<v1::Event>,
+    /// The time of the log entry of each event that is no reset.
+    entries: Vec<Timestamp>,
+    shared: Vec<Arc<SharedEvent>>,
     /// The spans whose marks have changed.
     marked: BTreeSet<KeySpan>,
     has_new_token: bool,
@@ -155,18 +167,28 @@ impl Watch {
         )
         .await?;
         Ok(Self {
-            kv: kv.clone(),
-            keyspace,
-            level,
             has_barrier: request.barrier,
             passes_stuck: request.pass_stuck_transactions
                 && request.barrier
                 && level.writes_through_log(),
-            passed: Vec::new(),
-            position,
-            repeats_position: false,
             session,
-            idle: vec![Cursor::new(span)],
+            next,
+            ..Self::new(kv, keyspace, level, position)
+        })
+    }
+
+    fn new(kv: &Kv, keyspace: Arc<KeyspaceRecord>, level: Level, position: Position) -> Self {
+        Self {
+            kv: kv.clone(),
+            keyspace,
+            level,
+            has_barrier: false,
+            passes_stuck: false,
+            passed: Vec::new(),
+            repeats_position: false,
+            session: Token::new(position.cluster),
+            idle: vec![Cursor::new(position.span().clone())],
+            position,
             polls: FuturesUnordered::new(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             held: HeldKeys::default(),
@@ -174,9 +196,11 @@ impl Watch {
             catching_up: 1,
             complete_to: Timestamp::MAX,
             stalled: BTreeSet::new(),
-            next,
+            member: None,
+            reader: None,
+            next: Unsent::default(),
             sent: Sent { at: Instant::now(), is_caught_up: false, whole_len: 0, appended_len: 0 },
-        })
+        }
     }
 
     /// Makes a position with many marks as short as possible, for a client that cannot append continuations.
@@ -201,11 +225,24 @@ impl Watch {
         self.kv.cluster.catalog.current().ranges_in(self.keyspace.id, self.span()).count()
     }
 
-    /// Returns the next frame within a second, and the number of bytes that were scanned for it. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<(v1::WatchFrame, usize), Error> {
+    /// Counts a small frame with events of its own polls. Returns the earliest time for the next frame, if that must wait.
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
+        self.kv.watches.pace.next_turn(1)
+    }
+
+    /// Returns the next frame within a second. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Frame, Error> {
         let directory = self.kv.cluster.catalog.current();
         directory.keyspace(&self.keyspace.name, Some(self.keyspace.id))?;
         drop(directory);
+        if !self.collect_shared().await {
+            self.collect().await?;
+        }
+        Ok(self.take_frame())
+    }
+
+    /// Polls until the next frame is due.
+    async fn collect(&mut self) -> Result<(), Error> {
         let heartbeat = self.sent.at + HEARTBEAT;
         while !self.has_news() {
             self.start_polls();
@@ -226,7 +263,7 @@ impl Watch {
                 self.on_polled(cursor, polled)?;
             }
         }
-        Ok(self.take_frame())
+        Ok(())
     }
 
     fn has_news(&self) -> bool {
@@ -313,6 +350,7 @@ impl Watch {
                 return Err(poll::too_large(&change.key));
             }
             next.events.push(event);
+            next.entries.push(change.commit_ts.time);
         }
         next.scanned += polled.scanned;
         for (span, mark) in &polled.marks {
@@ -345,8 +383,8 @@ impl Watch {
         self.position.set_with_unfolded(span, Since::After(mark), polled.seen.clone(), unfolded);
     }
 
-    fn take_frame(&mut self) -> (v1::WatchFrame, usize) {
-        let Unsent { events, marked, has_new_token, scanned, merged_to, .. } =
+    fn take_frame(&mut self) -> Frame {
+        let Unsent { events, shared, marked, has_new_token, scanned, merged_to, .. } =
             std::mem::take(&mut self.next);
         let (position, position_continues) = self.encode_position(&marked);
         let mut token = Bytes::new();
@@ -359,7 +397,7 @@ impl Watch {
             && self.catching_up == 0
             && !self.sent.is_caught_up;
         (self.sent.at, self.sent.is_caught_up) = (Instant::now(), self.catching_up == 0);
-        let frame = v1::WatchFrame {
+        let own = v1::WatchFrame {
             events,
             position: position.into(),
             position_continues,
@@ -371,7 +409,7 @@ impl Watch {
             passed: if passes_barrier { std::mem::take(&mut self.passed) } else { Vec::new() },
             ..v1::WatchFrame::default()
         };
-        (frame, scanned)
+        Frame { shared, own, scanned }
     }
 
     /// The spans without a usable replica, and those that have been held back for too long.

@@ -1,5 +1,6 @@
 //! Watches. The prefixes `v12` to `v18` are the numbers of pitfalls in `docs/internals/pitfalls.md`.
 
+mod shared;
 pub(super) mod watcher;
 
 use std::cell::Cell;

@@ -15,6 +15,7 @@ use crate::auth::{Auth, access_log};
 use crate::cluster::HAS_LEFT;
 use crate::host::metrics::CommandLabels;
 use crate::kv::watch::Watch;
+use crate::kv::watch::frame::Frame;
 
 /// The name in metrics and in the access log.
 const OPERATION: &str = "watch";
@@ -67,11 +68,11 @@ impl Gateway {
 
 impl GuardedWatch {
     /// The next frame, within a second. Rights are checked after the read, so a revoked client gets no later write.
-    pub(crate) async fn next(&mut self) -> Result<v1::WatchFrame, Error> {
-        let (frame, scanned) = self.watch.next().await?;
+    pub(crate) async fn next(&mut self) -> Result<Frame, Error> {
+        let frame = self.watch.next().await?;
         self.confirm()?;
-        let sent = if frame.events.is_empty() { 0 } else { frame.encoded_len() };
-        let bytes = sent.max(scanned);
+        let sent = if frame.events().next().is_none() { 0 } else { frame.encoded_len() };
+        let bytes = sent.max(frame.scanned);
         if bytes > 0
             && let Some(quota) = self.quota()
         {
@@ -86,14 +87,19 @@ impl GuardedWatch {
         self.watch.use_compact_positions();
     }
 
+    /// See [`Watch::next_turn`].
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
+        self.watch.next_turn()
+    }
+
     /// The number of ranges that hold the watched keys.
     pub(crate) fn range_count(&self) -> usize {
         self.watch.range_count()
     }
 
     /// Counts the events of a frame that goes to the client.
-    pub(crate) fn count_sent(&self, frame: &v1::WatchFrame) {
-        self.auth.host.metrics.observe_events(&frame.events);
+    pub(crate) fn count_sent(&self, frame: &Frame) {
+        self.auth.host.metrics.observe_events(frame.events(), frame.shared.len());
     }
 
     /// Whether the client's limit of bytes has paid for the earlier frames.

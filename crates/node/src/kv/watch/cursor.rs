@@ -18,7 +18,7 @@ use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 /// The approximate size of a frame, and of a poll that fetches one.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
 /// The size limit of any other poll. A watch has one in flight for each range.
-const GLANCE_BYTES: usize = 8 << 10;
+pub(super) const GLANCE_BYTES: usize = 8 << 10;
 /// A replica that has failed is avoided for this long.
 const AVOID_FOR: Duration = Duration::from_secs(5);
 /// The pauses after all replicas have failed. They grow slowly, so that a watch resumes soon after an election.
@@ -84,6 +84,17 @@ impl Cursor {
             has_tried_all: false,
             is_local_level: false,
             part: None,
+        }
+    }
+
+    /// A cursor for a watch that has caught up earlier. If `is_stalled`, it stays so until a replica is usable.
+    pub(super) fn caught_up(span: KeySpan, is_stalled: bool) -> Self {
+        Self {
+            is_caught_up: true,
+            failing_since: is_stalled.then(Instant::now),
+            was_healthy: !is_stalled,
+            has_tried_all: is_stalled,
+            ..Self::new(span)
         }
     }
 

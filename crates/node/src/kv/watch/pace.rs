@@ -6,8 +6,11 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+/// A watch with larger frames gains nothing from waiting.
+pub(crate) const SMALL_FRAME_LEN: usize = 4 << 10;
 /// The time that one core sets aside for a frame. A frame takes about an eighth of that.
 const FRAME_TIME: Duration = Duration::from_micros(100);
 /// The frames may be this far ahead of their rate before a watch waits.
@@ -20,10 +23,17 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Pace(Mutex<Option<Instant>>);
 
 impl Pace {
-    /// Counts a frame. Returns the time for which its watch must wait.
-    pub(super) fn count(&self, cores: usize, now: Instant) -> Duration {
+    /// Counts small frames with events. Returns the earliest time for the next frames of their watches, if they must wait.
+    pub(super) fn next_turn(&self, frames: usize) -> Option<Instant> {
+        let (cores, now) = (Handle::current().metrics().num_workers(), Instant::now());
+        let wait = self.count(frames, cores, now);
+        (!wait.is_zero()).then(|| now + wait)
+    }
+
+    fn count(&self, frames: usize, cores: usize, now: Instant) -> Duration {
         let mut used_until = self.0.lock();
-        let until = used_until.map_or(now, |until| until.max(now)) + FRAME_TIME / cores as u32;
+        let until = used_until.map_or(now, |until| until.max(now))
+            + FRAME_TIME * frames as u32 / cores as u32;
         used_until.insert(until.min(now + BURST + WAIT_MAX)).saturating_duration_since(now + BURST)
     }
 }
@@ -35,8 +45,9 @@ mod tests {
     #[test]
     fn watches_wait_only_beyond_a_burst_and_at_most_half_a_second() {
         let (pace, now) = (Pace::default(), Instant::now());
-        let waits: Vec<_> = (0..20_000).map(|_| pace.count(2, now).as_millis()).collect();
+        let waits: Vec<_> = (0..20_000).map(|_| pace.count(1, 2, now).as_millis()).collect();
         assert_eq!([waits[999], waits[1_999], waits[19_999]], [0, 50, 500]);
-        assert_eq!(pace.count(2, now + BURST + WAIT_MAX), Duration::ZERO);
+        assert_eq!(pace.count(1, 2, now + BURST + WAIT_MAX), Duration::ZERO);
+        assert_eq!(Pace::default().count(2_000, 2, now), BURST);
     }
 }
