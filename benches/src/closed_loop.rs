@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -34,13 +35,19 @@ pub(crate) struct ClosedLoop {
     begin: Instant,
     pause: Duration,
     tally: Mutex<Tally>,
+    warm_up: AtomicU64,
 }
 
 impl ClosedLoop {
     /// Counts the operations that start from `begin` on, however late they end. After a failure, a client waits for
     /// `pause`, so that it does not spin if requests fail at once.
     pub(crate) fn new(begin: Instant, pause: Duration) -> Self {
-        Self { begin, pause, tally: Mutex::default() }
+        Self { begin, pause, tally: Mutex::default(), warm_up: AtomicU64::new(0) }
+    }
+
+    /// The number of successful operations that started before `begin`.
+    pub(crate) fn warm_up(&self) -> u64 {
+        self.warm_up.load(Ordering::Relaxed)
     }
 
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
@@ -60,7 +67,9 @@ impl ClosedLoop {
             let outcome = operation.await;
             let has_failed = outcome.is_err();
             match outcome {
-                _ if started < self.begin => {}
+                _ if started < self.begin => {
+                    self.warm_up.fetch_add(u64::from(!has_failed), Ordering::Relaxed);
+                }
                 Ok(result) => {
                     let took = started.elapsed().as_micros() as u64;
                     self.tally().took.saturating_record(took);

@@ -116,11 +116,11 @@ impl Running {
         Self { tasks, closed_loop, reads }
     }
 
-    /// Waits for all clients. Returns all their operations, and the reads among them.
-    pub(crate) async fn end(self) -> (Tally, Reads) {
+    /// Waits for all clients. Returns their counted operations, the reads among them, and the number of earlier ones.
+    pub(crate) async fn end(self) -> (Tally, Reads, u64) {
         self.tasks.join_all().await;
         let reads = self.reads.lock().expect("the lock is not poisoned").clone();
-        (std::mem::take(&mut *self.closed_loop.tally()), reads)
+        (std::mem::take(&mut *self.closed_loop.tally()), reads, self.closed_loop.warm_up())
     }
 }
 

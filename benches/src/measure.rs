@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use futures::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::Subject;
@@ -15,27 +16,25 @@ use crate::report::{Case, Round};
 use crate::run::{Load, Side};
 use crate::scrape::Counts;
 
-/// The counters at the beginning or the end of a window.
+/// The CPU times at the beginning or the end of a window.
 struct Reading {
     at: Instant,
     own: Usage,
     nodes: Option<Vec<Usage>>,
     machine: Option<Duration>,
-    counts: Vec<Counts>,
 }
 
 impl Reading {
     async fn take(subject: &Subject) -> Result<Self> {
         let (at, own, machine) = (Instant::now(), Usage::own()?, machine::busy()?);
-        let nodes = subject.usages().await?;
-        // Scrape the metrics last: an overloaded node replies slowly, which must not delay the readings
-        // above.
-        let mut counts = Vec::new();
-        for address in &subject.addresses {
-            counts.extend(Counts::of(address).await?);
-        }
-        Ok(Self { at, own, nodes, machine, counts })
+        Ok(Self { at, own, nodes: subject.usages().await?, machine })
     }
+}
+
+/// The counters in the metrics of each node. A busy node can take seconds to reply, so read them only without load.
+async fn scrape(subject: &Subject) -> Result<Vec<Counts>> {
+    let counts = try_join_all(subject.addresses.iter().map(|address| Counts::of(address))).await?;
+    Ok(counts.into_iter().flatten().collect())
 }
 
 /// Runs a round. The caller sets its number.
@@ -47,6 +46,7 @@ pub(crate) async fn measure(
     chooser: Chooser,
     seed: u64,
 ) -> Result<Round> {
+    let counts_before = scrape(&side.subject).await?;
     let begin = Instant::now() + load.warm_up;
     let end = begin + load.window;
     let running = Running::start(
@@ -63,7 +63,8 @@ pub(crate) async fn measure(
     sleep_until(end).await;
     // Read before waiting for the clients, so that hanging operations do not delay the reading.
     let after = Reading::take(&side.subject).await?;
-    let (tally, gets) = running.end().await;
+    let (tally, gets, warm_up) = running.end().await;
+    let counts_after = scrape(&side.subject).await?;
     let writes = tally.took.len() - gets.took.len();
 
     let seconds = load.window.as_secs_f64();
@@ -79,19 +80,20 @@ pub(crate) async fn measure(
     });
     let machine_cpu = after.machine.zip(before.machine).map(|(now, then)| now.saturating_sub(then));
     let others = machine_cpu.zip(nodes_cpu).map(|(all, nodes)| all.saturating_sub(nodes + own_cpu));
-    let counts: Vec<_> = before
-        .counts
+    // The counts include the operations of the warm-up.
+    let in_window = operations / (operations + warm_up as f64).max(1.0);
+    let counts: Vec<_> = counts_before
         .iter()
-        .zip(&after.counts)
+        .zip(&counts_after)
         .map(|(before, after)| after.since(*before))
         .collect();
-    let syncs = counts.iter().map(|node| node.syncs * scale * 1000.0 / writes as f64);
+    let syncs = counts.iter().map(|node| node.syncs * in_window * 1000.0 / writes as f64);
     let entries: f64 = counts.iter().map(|node| node.entries).sum();
     let in_entries: f64 = counts.iter().map(|node| node.entry_operations).sum();
     // The sum over all nodes, if every node has the counter.
     let total = |counter: fn(&Counts) -> Option<f64>| {
         let sum: Option<f64> = counts.iter().map(counter).sum();
-        sum.filter(|_| !counts.is_empty()).map(|sum| sum * scale)
+        sum.filter(|_| !counts.is_empty()).map(|sum| sum * in_window)
     };
     let reads = gets.took.len() as f64;
     let percentile = |share: f64| tally.took.value_at_quantile(share) as f64;
