@@ -27,21 +27,35 @@ const PRELOADERS: u64 = 64;
 const LOADING: RequestOptions =
     RequestOptions { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
 
-/// Generates new random bytes for each write, so that values neither compress nor share bytes that the
-/// journal could deduplicate.
+/// The text of a compressible value, repeated. Each `#` becomes a random letter.
+const RECORD: &[u8] =
+    br#"{"product":"p################","colour":"c###","status":"paid","in_stock":true},"#;
+
+/// Generates new bytes for each write, so that the journal cannot deduplicate values.
 #[derive(Debug)]
 pub(crate) struct Values {
     size: usize,
+    /// Empty if all bytes are random.
+    template: Vec<u8>,
 }
 
 impl Values {
+    /// Random values, which do not compress.
     pub(crate) fn new(size: usize) -> Self {
-        Self { size }
+        Self { size, template: Vec::new() }
+    }
+
+    /// JSON records with random ids, cut off at the size.
+    pub(crate) fn compressible(size: usize) -> Self {
+        Self { size, template: RECORD.iter().copied().cycle().take(size).collect() }
     }
 
     pub(crate) fn next(&self, rng: &mut SmallRng) -> Bytes {
         let mut value = vec![0; self.size];
         rng.fill_bytes(&mut value);
+        for (byte, fixed) in value.iter_mut().zip(&self.template) {
+            *byte = if *fixed == b'#' { b'a' + *byte % 16 } else { *fixed };
+        }
         value.into()
     }
 }
@@ -175,5 +189,13 @@ mod tests {
         assert_eq!((first.len(), second.len()), (1000, 1000));
         assert_ne!(first, second);
         assert!(Values::new(0).next(&mut rng).is_empty());
+    }
+
+    #[test]
+    fn compressible_values_differ_only_in_their_ids() {
+        let (values, mut rng) = (Values::compressible(1000), SmallRng::seed_from_u64(1));
+        let (first, second) = (values.next(&mut rng), values.next(&mut rng));
+        let equal = first.iter().zip(&second).filter(|(first, second)| first == second).count();
+        assert!(first.len() == 1000 && (700..800).contains(&equal), "{first:?} {second:?}");
     }
 }

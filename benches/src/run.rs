@@ -56,6 +56,8 @@ pub struct Load {
     pub rounds: u32,
     /// The size of a value in bytes.
     pub value_size: usize,
+    /// Whether values are JSON text instead of random bytes.
+    pub compressible: bool,
     /// The number of keys.
     pub keys: u64,
     /// The key distribution; `None` uses the workload's default.
@@ -129,8 +131,11 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
         bail!("{} does not support --workload mixed: use put, get, a or b", peer.label);
     }
 
-    let common =
-        Arc::new(Common { keys: Keys::new(load.keys), values: Values::new(load.value_size) });
+    let values = match load.compressible {
+        true => Values::compressible(load.value_size),
+        false => Values::new(load.value_size),
+    };
+    let common = Arc::new(Common { keys: Keys::new(load.keys), values });
     let mut sides = Vec::new();
     for subject in subjects {
         let connections = connect(&subject, load).await?;

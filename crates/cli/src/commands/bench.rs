@@ -98,6 +98,9 @@ pub struct BenchArgs {
     /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 1000, value_parser = value_parser!(u32).range(..=8 << 20))]
     value_size: u32,
+    /// Write JSON text with random ids instead of random bytes
+    #[arg(long)]
+    compressible: bool,
     /// Number of keys. All are written before the first round
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
@@ -293,6 +296,7 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         warm_up: args.warm_up,
         rounds: args.rounds,
         value_size: args.value_size as usize,
+        compressible: args.compressible,
         keys: args.keys,
         distribution: args.distribution,
         keyspace: args.keyspace,
