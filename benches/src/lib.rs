@@ -49,5 +49,5 @@ pub use request_options::RequestOptions;
 pub use run::{Idle, Load, Options, run};
 pub use scenario::Scenario;
 pub use target::{Target, TemporaryClusters};
-pub use wide_area::WideArea;
+pub use wide_area::{WideArea, WideAreaPart};
 pub use workload::Workload;

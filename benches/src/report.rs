@@ -26,7 +26,7 @@ pub struct Report {
     pub(crate) rounds: Vec<Round>,
     pub(crate) idle: Vec<IdleRow>,
     pub(crate) wide_area: Vec<WideAreaRow>,
-    pub(crate) wide_area_costs: Option<Figures>,
+    pub(crate) wide_area_tables: Vec<Figures>,
 }
 
 /// The format of a report.
@@ -124,9 +124,9 @@ impl Report {
                     self.idle_table(),
                     wide_area::near_table(&self.wide_area),
                     wide_area::session_table(&self.wide_area),
-                    self.wide_area_costs.as_ref().map(|costs| costs.render(Style::Table)),
                 ];
-                parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
+                let tables = self.wide_area_tables.iter().map(|table| table.render(Style::Table));
+                parts.into_iter().flatten().chain(tables).collect::<Vec<_>>().join("\n\n")
             }
             Style::JsonLines => {
                 let rounds = self.rounds.iter().map(|round| round.to_json("round"));
@@ -134,8 +134,8 @@ impl Report {
                 let medians = medians.iter().map(|median| self.median_json(median));
                 let idle = self.idle.iter().map(IdleRow::to_json);
                 let wide_area = self.wide_area.iter().map(wide_area::to_json);
-                let costs = self.wide_area_costs.iter().flat_map(|costs| costs.rows.clone());
-                let lines = rounds.chain(medians).chain(idle).chain(wide_area).chain(costs);
+                let tables = self.wide_area_tables.iter().flat_map(|table| table.rows.clone());
+                let lines = rounds.chain(medians).chain(idle).chain(wide_area).chain(tables);
                 lines.map(|line| line.to_string()).collect::<Vec<_>>().join("\n")
             }
         }
@@ -452,7 +452,7 @@ mod tests {
         Report {
             rounds: rounds.map(|(at, clients, rate)| round(at, clients, rate)).into(),
             wide_area: Vec::new(),
-            wide_area_costs: None,
+            wide_area_tables: Vec::new(),
             idle: vec![IdleRow {
                 ranges: 64,
                 total_ranges: 66,

@@ -110,8 +110,8 @@ async fn run_measurements(options: &Options, progress: Progress<'_>) -> Result<R
         let Target::Temporary(clusters) = &options.target else {
             bail!("--wide-area needs a temporary cluster: remove --to");
         };
-        let (rows, costs) = Box::pin(wide_area::measure(clusters, wide, 0, progress)).await?;
-        (report.wide_area, report.wide_area_costs) = (rows, Some(costs));
+        (report.wide_area, report.wide_area_tables) =
+            Box::pin(wide_area::measure(clusters, wide, 0, progress)).await?;
     }
     Ok(report)
 }

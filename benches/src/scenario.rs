@@ -17,7 +17,7 @@ mod latency;
 mod locks;
 mod overload;
 mod scaling;
-mod steady;
+pub(crate) mod steady;
 mod transactions;
 mod turns;
 mod watch;

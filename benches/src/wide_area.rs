@@ -7,18 +7,22 @@
 //!                       └─▶ time until writes are folded; a strict get right after a causal put; lengths of tokens
 //! ```
 //!
-//! Clients send one request after another, so that latencies do not include queueing.
+//! Clients send one request after another, so that latencies do not include queueing. Only [`transactions`] come at a
+//! steady rate, in a cluster of their own.
 
 mod costs;
 mod etcd;
 mod latitude;
+mod transactions;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use clap::ValueEnum;
 use futures::future::try_join_all;
 use latitude_client::wire::CreateKeyspaceRequest;
 use latitude_client::{Client, Keyspace, Level, ReceiptDetail, Session};
@@ -62,6 +66,19 @@ const THINK_TIME: Duration = Duration::from_millis(100);
 pub struct WideArea {
     /// The number of operations of each kind per client.
     pub operations: u32,
+    /// The parts to measure.
+    pub parts: Vec<WideAreaPart>,
+    /// The duration of each row of queries or orders.
+    pub window: Duration,
+}
+
+/// A part of the wide-area measurement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+#[expect(missing_docs, reason = "clap would repeat the comments in the help of the flag")]
+pub enum WideAreaPart {
+    Requests,
+    Queries,
+    Orders,
 }
 
 /// The results of one region.
@@ -88,13 +105,37 @@ pub(crate) async fn measure(
     wide: &WideArea,
     seed: u64,
     progress: Progress<'_>,
-) -> Result<(Vec<WideAreaRow>, Figures)> {
+) -> Result<(Vec<WideAreaRow>, Vec<Figures>)> {
     let (etcd, others): (Vec<_>, Vec<_>) =
         clusters.binaries.iter().partition(|binary| Peer::of(binary) == Some(Peer::Etcd));
     let binary = *others
         .first()
         .context("--wide-area needs a build of Latitude: use --binary latitude,etcd")?;
-    let etcd_costs = match etcd.first() {
+    let (mut rows, mut tables) = (Vec::new(), Vec::new());
+    if wide.parts.contains(&WideAreaPart::Requests) {
+        let etcd = etcd.first().copied();
+        let (regions, costs) =
+            Box::pin(requests(clusters, binary, etcd, wide, seed, progress)).await?;
+        (rows, tables) = (regions, vec![costs]);
+    }
+    if wide.parts.iter().any(|part| *part != WideAreaPart::Requests) {
+        let apart =
+            Subject::start(binary, String::new(), clusters.dir.as_ref(), 3, Wiring::Published)
+                .await?;
+        tables.push(Box::pin(transactions::measure(&apart, wide, progress)).await?);
+    }
+    Ok((rows, tables))
+}
+
+async fn requests(
+    clusters: &TemporaryClusters,
+    binary: &Path,
+    etcd: Option<&PathBuf>,
+    wide: &WideArea,
+    seed: u64,
+    progress: Progress<'_>,
+) -> Result<(Vec<WideAreaRow>, Figures)> {
+    let etcd_costs = match etcd {
         Some(program) => {
             progress("far apart: etcd");
             Box::pin(etcd::measure(program, clusters.dir.as_ref())).await?

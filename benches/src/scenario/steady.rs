@@ -13,7 +13,7 @@ use crate::pace::RequestQueue;
 
 /// Sends request 0, 1, 2 and so on while `go_on` accepts the number, and waits for all replies. Returns their
 /// latencies in microseconds, from the time at which each was due.
-pub(super) async fn send<F: Future<Output = Result<()>>>(
+pub(crate) async fn send<F: Future<Output = Result<()>>>(
     per_second: u32,
     go_on: impl Fn(u32) -> bool,
     request: impl Fn(u32) -> F,
@@ -33,7 +33,7 @@ pub(super) async fn send<F: Future<Output = Result<()>>>(
 }
 
 /// Sends requests until `work` has ended. Returns its result, and their latencies.
-pub(super) async fn during<T, F: Future<Output = Result<()>>>(
+pub(crate) async fn during<T, F: Future<Output = Result<()>>>(
     work: impl Future<Output = Result<T>>,
     per_second: u32,
     request: impl Fn(u32) -> F,

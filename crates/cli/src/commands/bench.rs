@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, value_parser};
 use latitude_bench::ycsb::{self, YcsbArgs};
 use latitude_bench::{
     Distribution, Idle, Load, Options, RequestOptions, Scenario, Style, Target, TemporaryClusters,
-    WideArea, Workload,
+    WideArea, WideAreaPart, Workload,
 };
 use latitude_types::Level;
 use tokio::signal::unix::{SignalKind, signal};
@@ -51,7 +51,9 @@ node. Both sync every write. etcd reads are linearizable at level strict and ser
 from that, the level does not affect etcd or Redis.
 
 With --wide-area, LIMIT is the round trip to the nearest other region, and a latency within 35 ms of its TARGET is \
-met. etcd has its leader in the central region, and each client uses the member in its own region.
+met. etcd has its leader in the central region, and each client uses the member in its own region. \
+Queries and orders come from all three regions, for --seconds each. WRONG counts the queries whose index and rows \
+disagree, or the differences between the stock, the stored orders and their replies.
 
 Examples:
   latitude bench --clients 64 --rounds 1 --seconds 3
@@ -63,6 +65,7 @@ Examples:
   latitude bench --to 10.0.0.1:7400 --workload b --keyspace load
   latitude bench --idle-ranges 64,500
   latitude bench --wide-area --binary latitude,/usr/bin/etcd
+  latitude bench --wide-area --parts orders --seconds 60
   latitude bench ycsb --workload a --level causal --time 60
   latitude bench watch --binary latitude,/usr/bin/etcd";
 
@@ -137,6 +140,15 @@ pub struct BenchArgs {
     /// writes are folded, and the size of session tokens
     #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1000", value_parser = value_parser!(u32).range(1..=1_000_000), conflicts_with_all = ["to", "idle_ranges"])]
     wide_area: Option<u32>,
+    /// Parts of --wide-area: those requests, index queries beside writes, and orders on one counter
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        default_value = "requests,queries,orders",
+        requires = "wide_area"
+    )]
+    parts: Vec<WideAreaPart>,
     /// Number of nodes in the temporary cluster
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=9), conflicts_with = "to")]
     nodes: u32,
@@ -275,7 +287,11 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         return Ok(Options { target, load: None, idle: Some(idle), wide_area: None });
     }
     if let Some(operations) = args.wide_area {
-        let wide_area = Some(WideArea { operations });
+        let wide_area = Some(WideArea {
+            operations,
+            parts: args.parts,
+            window: Duration::from_secs(args.seconds),
+        });
         return Ok(Options { target, load: None, idle: None, wide_area });
     }
     target.check_ranges(&args.ranges).map_err(Failure::Usage)?;
