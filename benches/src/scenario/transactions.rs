@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use clap::{Args, value_parser};
+use clap::{Args, ValueEnum, value_parser};
 use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -60,6 +60,14 @@ const HOT_ACCOUNTS: u32 = 5;
 
 #[derive(Args, Debug)]
 pub struct TransactionsArgs {
+    /// Workloads to run
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        default_value = "transfer,contended-transfer,order"
+    )]
+    workload: Vec<Workload>,
     /// Number of clients, each with one transaction in flight
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = value_parser!(u32).range(1..=128))]
     clients: u32,
@@ -67,7 +75,7 @@ pub struct TransactionsArgs {
     turns: TurnArgs,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Workload {
     Transfer,
     ContendedTransfer,
@@ -98,7 +106,9 @@ pub(super) async fn measure(
     let mut rows = Vec::new();
     for round in 1..=args.turns.rounds {
         progress(&format!("round {round} of {}", args.turns.rounds));
-        for (workload, name, keyspace) in WORKLOADS {
+        let chosen =
+            WORKLOADS.into_iter().filter(|(workload, ..)| args.workload.contains(workload));
+        for (workload, name, keyspace) in chosen {
             // etcd has no ranges.
             let applies = |subject: &&Subject| subject.peer().is_none() || keyspace != SPLIT;
             for subject in subjects.iter().filter(applies) {

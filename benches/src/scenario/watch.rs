@@ -58,6 +58,9 @@ const GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
 pub struct WatchArgs {
+    /// Cases to measure
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "leader,follower,many", value_parser = ["leader", "follower", "many"])]
+    cases: Vec<String>,
     /// Number of watchers in the case with many
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=10_000))]
     watchers: u32,
@@ -88,7 +91,7 @@ pub(super) async fn measure(
     ];
     let mut rows = Vec::new();
     for round in 1..=args.turns.rounds {
-        for case in &cases {
+        for case in cases.iter().filter(|case| args.cases.iter().any(|name| name == case.name)) {
             progress(&format!("round {round} of {}: {}", args.turns.rounds, case.name));
             for subject in &subjects {
                 rows.push(turn(subject, args, case, round, progress).await?);
