@@ -118,6 +118,7 @@ impl MergeContext {
         let row_key = key::base::value_key(self.keyspace, key);
         staged.release(&row_key);
         staged.litter(key);
+        staged.keep_replaced(key, &row_key, &tombstone);
         staged.record(key, &tombstone, self.at.commit_ts, Cause::Expired);
         match InjectedBug::ExpiryWithoutTombstone.is_on() {
             true => staged.delete(row_key),

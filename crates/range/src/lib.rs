@@ -24,7 +24,7 @@
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
-//! | reads and watches | `reader`, `query`, `changes`, `feed`, `position` |
+//! | reads and watches | `reader`, `query`, `history`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
 //! | copying and comparing replicas | `image`, `audit` |
 //!
@@ -44,6 +44,7 @@ mod fold_cache;
 #[cfg(test)]
 mod fuzz;
 mod garbage;
+mod history;
 mod id_rows;
 mod ids;
 mod image;
@@ -93,6 +94,7 @@ pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
 pub use fold_cache::{FoldCache, FoldCacheTable};
 pub use garbage::{Garbage, GarbageRow};
+pub use history::{History, Replaced, Rewind};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use key_locks::{KeyLock, Locks, RECORD_BYTES_MAX, RECORDS_MAX};

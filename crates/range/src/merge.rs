@@ -324,6 +324,7 @@ impl MergeContext {
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
         }
+        staged.keep_replaced(key, &row_key, &row);
         // Below `LOSING_FOLDS_LEVEL`, a fold that loses gets here. It changes no value.
         if self.value_type != ValueType::Register || before.version != Some(row.version) {
             staged.record(key, &row, self.at.commit_ts, cause);

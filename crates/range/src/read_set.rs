@@ -17,12 +17,18 @@ pub struct ReadSet<'a> {
     meta: &'a RangeMeta,
     cache: &'a FoldCache,
     row_keys: Vec<Vec<u8>>,
+    has_history: bool,
 }
 
 impl<'a> ReadSet<'a> {
     /// Starts an empty set for a replica.
     pub fn new(meta: &'a RangeMeta, cache: &'a FoldCache) -> Self {
-        Self { meta, cache, row_keys: Vec::new() }
+        Self { meta, cache, row_keys: Vec::new(), has_history: false }
+    }
+
+    /// Includes the rows that the entries overwrite, if `has_history`.
+    pub fn keeping_replaced(self, has_history: bool) -> Self {
+        Self { has_history, ..self }
     }
 
     /// Adds the rows of an entry.
@@ -49,7 +55,7 @@ impl<'a> ReadSet<'a> {
         let SegmentDelta::Whole(bytes) = delta else { return };
         let Some(Ok(key)) = Delta::unverified_key_of(bytes).map(Key::new) else { return };
         let row_key = key::base::value_key(self.meta.keyspace, &key);
-        if !self.cache.contains(&row_key) {
+        if self.has_history || !self.cache.contains(&row_key) {
             self.row_keys.push(row_key);
         }
     }
@@ -67,7 +73,7 @@ impl<'a> ReadSet<'a> {
 
     fn add_write(&mut self, key: &Key, op: &Op, ttl_ms: Option<u64>) {
         let overwrites = self.meta.value_type == ValueType::Register && replaces_value(op);
-        if !overwrites || ttl_ms.is_some() {
+        if !overwrites || ttl_ms.is_some() || self.has_history {
             self.add_key(key);
         }
     }

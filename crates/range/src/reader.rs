@@ -14,6 +14,7 @@ use crate::command::Sweep;
 use crate::delta::Delta;
 use crate::expiry::Lifetime;
 use crate::extension::Extension;
+use crate::history::Rewind;
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
@@ -33,6 +34,7 @@ pub struct Reader<'a> {
     /// Registers that are due at this time count as deleted.
     now: Timestamp,
     inspect: Option<Inspect<'a>>,
+    rewind: Option<&'a Rewind<'a>>,
 }
 
 type Inspect<'a> = &'a (dyn Fn(&RangeMeta, &Key, &ValueRow) + Sync);
@@ -106,7 +108,14 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader from the range's metadata in `view`, which the caller already has.
     pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
-        Self { view, meta, visible: VisibleDeltas::default(), now: Timestamp::ZERO, inspect: None }
+        Self {
+            view,
+            meta,
+            visible: VisibleDeltas::default(),
+            now: Timestamp::ZERO,
+            inspect: None,
+            rewind: None,
+        }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
@@ -118,6 +127,11 @@ impl<'a> Reader<'a> {
     /// Calls `inspect` with each row that a get or a scan visits, after merging its deltas. Deleted keys count too.
     pub fn inspecting(self, inspect: Inspect<'a>) -> Self {
         Self { inspect: Some(inspect), ..self }
+    }
+
+    /// Shows each row as it was at an earlier time. The results are valid unless [`Rewind::lacks_row`].
+    pub fn rewinding(self, rewind: &'a Rewind<'a>) -> Self {
+        Self { rewind: Some(rewind), ..self }
     }
 
     /// Shows the registers that are due at `now` as deleted, although the log has not removed them. In a range
@@ -180,12 +194,17 @@ impl<'a> Reader<'a> {
         self.visible.of_key(key).iter().any(|delta| !is_folded(delta, &self.meta.origins))
     }
 
-    /// The key's row as the reader sees it: with its deltas, and hidden if it is due.
+    /// The key's row as the reader sees it: rewound, with its deltas, and hidden if it is due.
     pub(crate) fn merged(
         &self,
         key: &Key,
-        row: Option<ValueRow>,
+        mut row: Option<ValueRow>,
     ) -> Result<Option<ValueRow>, ApplyError> {
+        if let Some(rewind) = self.rewind
+            && let Some(current) = row.take()
+        {
+            row = rewind.row(key, current)?;
+        }
         let changed = row.as_ref().map(ValueRow::changed);
         let mut row = self.merge_deltas(key, row)?;
         // A delta may have replaced the version, in which a finished row keeps its last change.

@@ -11,7 +11,11 @@ use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Ke
 
 use crate::changes::{Cause, Change, Recording};
 use crate::fold_cache::FoldCache;
+use crate::history::Replaced;
 use crate::row::ValueRow;
+
+/// A batch keeps no further replaced rows once they have this many bytes. A small entry may delete many large values.
+const REPLACED_BYTES_MAX: usize = 64 << 20;
 
 /// Rows of the base that were read in advance, by key. `None`: the row does not exist.
 pub type Prefetched = BTreeMap<Vec<u8>, Option<Bytes>>;
@@ -32,6 +36,9 @@ pub struct Staged<'a> {
     pub(crate) first_hint: Option<Timestamp>,
     /// `None` if the range has no watch, or if the changes were too large.
     recording: Option<Recording>,
+    replaced: Vec<Replaced>,
+    /// The bytes that `replaced` may still gain. Zero if the range keeps no history.
+    replaced_room: usize,
     floors: Floors,
 }
 
@@ -50,6 +57,8 @@ impl<'a> Staged<'a> {
             hints: Vec::new(),
             first_hint: None,
             recording: None,
+            replaced: Vec::new(),
+            replaced_room: 0,
             floors: Floors::default(),
         }
     }
@@ -82,6 +91,27 @@ impl<'a> Staged<'a> {
     /// All changes in log order, or `None` if they were not recorded.
     pub fn take_changes(&mut self) -> Option<Vec<Arc<Change>>> {
         self.recording.take().map(Recording::into_changes)
+    }
+
+    /// Keeps the rows that changes replace for [`Self::take_replaced`], if `has_history`.
+    pub fn keeping_replaced(self, has_history: bool) -> Self {
+        Self { replaced_room: if has_history { REPLACED_BYTES_MAX } else { 0 }, ..self }
+    }
+
+    /// Keeps a key's row before `successor` is written. A history may have gaps, so an unreadable row is left out.
+    pub(crate) fn keep_replaced(&mut self, key: &Key, row_key: &[u8], successor: &ValueRow) {
+        if self.replaced_room > 0
+            && let Ok(row) = self.get(row_key)
+        {
+            let replaced = Replaced::new(key, row, successor);
+            self.replaced_room = self.replaced_room.saturating_sub(replaced.size());
+            self.replaced.push(replaced);
+        }
+    }
+
+    /// The replaced rows, in log order.
+    pub fn take_replaced(&mut self) -> Vec<Replaced> {
+        std::mem::take(&mut self.replaced)
     }
 
     /// Writes an expiry hint, or deletes it.
@@ -232,6 +262,26 @@ mod tests {
         assert_eq!(staged.get(&[1]), Ok(old));
         staged.delete(vec![1]);
         assert_eq!(staged.get(&[1]), Ok(None));
+    }
+
+    #[test]
+    fn a_batch_keeps_replaced_rows_only_on_request_and_up_to_their_limit() {
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        let large = Bytes::from(vec![0; REPLACED_BYTES_MAX / 64]);
+        let tombstone = ValueRow {
+            commit_ts: CommitTimestamp::ZERO,
+            ordinal: 0,
+            version: latitude_types::WriteTime::of_log_write(CommitTimestamp::ZERO, 0),
+            content: latitude_crdt::Content::Deleted,
+            extensions: Vec::new(),
+            deps: Dependencies::default(),
+        };
+        for (has_history, kept) in [(false, 0), (true, 64)] {
+            let mut staged = Staged::new(&engine).keeping_replaced(has_history);
+            staged.put(vec![1], large.clone());
+            (0..70).for_each(|_| staged.keep_replaced(&Key::new(b"k").unwrap(), &[1], &tombstone));
+            assert_eq!(staged.take_replaced().len(), kept);
+        }
     }
 
     proptest! {

@@ -5,13 +5,15 @@
 //! ```
 //!
 //! A replica without a lease records nothing. Its buffer is empty, and begins at its last entry.
+//!
+//! Reads at a moment take a separate lease for the replica's [`History`], which counts as one more buffer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use latitude_range::{Change, ChangeBuffer, RangeMeta};
-use latitude_types::{KeySpan, RangeId, Timestamp};
+use latitude_range::{Change, ChangeBuffer, History, RangeMeta, Replaced};
+use latitude_types::{Key, KeySpan, RangeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -53,6 +55,9 @@ struct State {
     buffer: ChangeBuffer,
     /// The ticks for which changes are recorded.
     lease: u8,
+    history: History,
+    /// The ticks for which replaced rows are kept.
+    history_lease: u8,
     /// The ticks for which the range counts as watched on this node.
     watched: u8,
     /// Entries are being applied without a recording.
@@ -150,7 +155,13 @@ impl ChangeBuffers {
             }
             state.lease = state.lease.saturating_sub(1);
             feed.edit(&mut state, |_| {});
-            state.lease > 0 || state.meta.is_some()
+            if state.history_lease == 1 {
+                self.totals.leases.fetch_sub(1, Ordering::Relaxed);
+                feed.edit_history(&mut state, |history| *history = History::default());
+            }
+            state.history_lease = state.history_lease.saturating_sub(1);
+            feed.edit_history(&mut state, |_| {});
+            state.lease > 0 || state.history_lease > 0 || state.meta.is_some()
         });
     }
 
@@ -176,7 +187,7 @@ impl ChangeBuffers {
         let mut state = feed.state.lock();
         state.meta = None;
         state.wake(None);
-        let is_unused = state.lease == 0;
+        let is_unused = state.lease == 0 && state.history_lease == 0;
         drop(state);
         if is_unused {
             feeds.remove(&range);
@@ -215,6 +226,36 @@ impl Feed {
         state.lease = LEASE_TICKS;
         if is_watch {
             state.watched = LEASE_TICKS;
+        }
+    }
+
+    /// Makes the replica keep the rows that it replaces, for the next ten ticks.
+    pub fn keep_history(&self) {
+        let mut state = self.state.lock();
+        // No tick would end the lease of a stopped replica.
+        if state.meta.is_some() && std::mem::replace(&mut state.history_lease, LEASE_TICKS) == 0 {
+            self.totals.leases.fetch_add(1, Ordering::Relaxed);
+            self.totals.followed.notify_one();
+        }
+    }
+
+    /// See [`History::replaced_after`].
+    pub fn replaced_after(&self, key: &Key, time: Timestamp) -> Option<Replaced> {
+        self.state.lock().history.replaced_after(key, time)
+    }
+
+    pub(crate) fn has_history(&self) -> bool {
+        self.state.lock().history_lease > 0
+    }
+
+    /// Call this before the base loses the rows, so that no snapshot is ahead of the history.
+    pub(crate) fn add_replaced(&self, rows: Vec<Replaced>) {
+        if rows.is_empty() {
+            return;
+        }
+        let mut state = self.state.lock();
+        if state.history_lease > 0 {
+            self.edit_history(&mut state, |history| history.append(rows));
         }
     }
 
@@ -276,17 +317,44 @@ impl Feed {
 
     /// Changes the buffer, and trims it to its limits.
     fn edit(&self, state: &mut State, edit: impl FnOnce(&mut ChangeBuffer)) {
-        let (buffer, Totals { bytes, leases, .. }) = (&mut state.buffer, &*self.totals);
+        let buffer = &mut state.buffer;
         let before = buffer.bytes();
         edit(buffer);
         if before == 0 && buffer.bytes() == 0 {
             return;
         }
+        self.totals.resize(before, buffer.to(), |bytes_max, oldest| {
+            buffer.trim(bytes_max, oldest);
+            buffer.bytes()
+        });
+    }
+
+    /// Changes the history, and trims it to its limits.
+    fn edit_history(&self, state: &mut State, edit: impl FnOnce(&mut History)) {
+        let State { history, buffer, .. } = state;
+        let before = history.bytes();
+        edit(history);
+        self.totals.resize(before, buffer.to(), |bytes_max, oldest| {
+            history.trim(bytes_max, oldest);
+            history.bytes()
+        });
+    }
+}
+
+impl Totals {
+    /// Accounts for a buffer that had `before` bytes. `trim` applies the limits of size and age, and returns the new size.
+    fn resize(
+        &self,
+        before: usize,
+        last_entry: Timestamp,
+        trim: impl FnOnce(usize, Timestamp) -> usize,
+    ) {
+        let Self { bytes, leases, .. } = self;
         let others = bytes.load(Ordering::Relaxed) - before;
         let share = NODE_BYTES_MAX / leases.load(Ordering::Relaxed).max(1);
         let bytes_max = BYTES_MAX.min(share.max(NODE_BYTES_MAX.saturating_sub(others)));
-        buffer.trim(bytes_max, Timestamp::from_ms(buffer.to().ms().saturating_sub(AGE_MAX_MS)));
-        bytes.fetch_add(buffer.bytes(), Ordering::Relaxed);
+        let oldest = Timestamp::from_ms(last_entry.ms().saturating_sub(AGE_MAX_MS));
+        bytes.fetch_add(trim(bytes_max, oldest), Ordering::Relaxed);
         bytes.fetch_sub(before, Ordering::Relaxed);
     }
 }

@@ -1,6 +1,7 @@
 //! Transactions on any keys. The keys `a` to `l` are in one range, and `m` to `z` in another.
 
 mod early_finish;
+mod history;
 mod layout;
 mod locks;
 mod spans;

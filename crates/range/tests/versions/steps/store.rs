@@ -1,9 +1,10 @@
 //! Several ranges on one store, and a coordinator whose steps a test sends in any order.
 
 use latitude_range::{
-    Attempt, Auditor, Body, Condition, Entry, Extension, Op, Operation, Outcome, Precondition,
-    Prepare, Range, RangeMeta, Reader, Reads, Refusal, Reply, SpanSet, Split, Staged, Step,
-    Transaction, TransactionWrite, ValueRow, ValueType, Vote, Write, WriteResult, image_spans,
+    Attempt, Auditor, Body, Condition, Entry, Extension, History, Op, Operation, Outcome,
+    Precondition, Prepare, Range, RangeMeta, Reader, Reads, Refusal, Reply, SpanSet, Split, Staged,
+    Step, Transaction, TransactionWrite, ValueRow, ValueType, Vote, Write, WriteResult,
+    image_spans,
 };
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View};
@@ -17,6 +18,7 @@ pub(super) struct Store {
     pub(super) ranges: Vec<Range>,
     /// The time of the last entry, in milliseconds. Each entry adds one.
     pub(super) now: u64,
+    pub(super) history: History,
 }
 
 /// A transaction. Keys have one letter, so a string is a list of keys.
@@ -38,7 +40,7 @@ impl Store {
         Range::create(&RangeMeta { value_type, ..meta }, &mut staged);
         engine.write(staged.into_batch()).unwrap();
         let ranges = vec![Range::open(RANGE, &engine).unwrap()];
-        let mut store = Self { engine, ranges, now: 0 };
+        let mut store = Self { engine, ranges, now: 0, history: History::default() };
         store.apply(&key("a"), Body::Admit(ORIGIN));
         store.split("m");
         Self { now: 2000, ..store }
@@ -55,7 +57,8 @@ impl Store {
     /// Applies an entry in the range of a key.
     pub(super) fn apply(&mut self, key: &Key, body: Body) -> Vec<Reply> {
         self.now += 1;
-        let (index, mut staged) = (self.index_of(key), Staged::new(&self.engine));
+        let (index, mut staged) =
+            (self.index_of(key), Staged::new(&self.engine).keeping_replaced(true));
         let entry = Entry { range: self.ranges[index].meta().id, ..entry(self.now, body) };
         let applied = self.ranges[index]
             .apply(&Entry::decode(&entry.encode()).unwrap(), &mut staged)
@@ -64,6 +67,7 @@ impl Store {
             child.stage(&mut staged);
             self.ranges.push(*child);
         }
+        self.history.append(staged.take_replaced());
         self.engine.write(staged.into_batch()).unwrap();
         self.ranges.iter().for_each(|range| self.check_image(range));
         applied.replies
