@@ -1,12 +1,13 @@
-//! Fuzzes the decoding of session tokens from clients.
+//! Fuzzes the decoding of session tokens and moments from clients.
 
 use latitude_kit::fuzz::fuzz;
 use latitude_types::{
-    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, NodeId, RangeId, Reason, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, KeyspaceId, NodeId, RangeId, Reason,
+    Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::Token;
+use crate::{Moment, Token};
 
 /// Appends a valid checksum to the body of a token, as any client could.
 fn sealed(body: &[u8]) -> Vec<u8> {
@@ -47,6 +48,23 @@ fn tokens() {
         let mut joined = token.clone();
         joined.join(&token).expect("both belong to one cluster");
         assert_eq!(joined, token);
+        true
+    });
+}
+
+#[test]
+fn moments() {
+    let seed = |body: Vec<u8>| {
+        let session = Token::decode(&sealed(&body)).expect("the seed is a token");
+        let mut moment = Moment::strict(&session, KeyspaceId(16), session.clock());
+        (1..200).for_each(|range| moment.list(RangeId(range), Timestamp::from_ms(91_000_000)));
+        moment.encode().expect("the ranges fit")
+    };
+    fuzz(seeds().into_iter().map(seed), |bytes| {
+        let Ok(moment) = Moment::decode(bytes) else { return false };
+        // A node that admits the session has a clock above the moment.
+        assert!(moment.due_by() <= moment.time() && moment.time() <= moment.session().clock());
+        assert_eq!(Moment::decode(&moment.encode().expect("the ranges fit")), Ok(moment));
         true
     });
 }

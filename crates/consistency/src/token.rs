@@ -16,6 +16,8 @@
 //!
 //! The checksum detects damage, not forgery. The key id leaves room for a message authentication code.
 
+pub(crate) mod moment;
+
 use latitude_types::{
     ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, KeyspaceId, NodeId,
     OriginTimestamps, RangeId, Reason, SESSION_RANGES_MAX, Timestamp,

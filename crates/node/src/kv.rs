@@ -12,6 +12,7 @@
 //!
 //! This layer knows nothing about users, quotas or connections. The gateway checks those before it calls.
 
+mod at_moment;
 pub(crate) mod commit;
 pub(crate) mod consumers;
 pub(crate) mod deadlines;

@@ -116,6 +116,9 @@ pub(super) async fn level_6_works(fixture: &Fixture, has_level_7: bool) -> Resul
     if !has_level_7 {
         ensure_not_enabled("a span", calls::execute(&node, "", calls::check_span("a", "b")).await)?;
     }
+    let handle = &keys;
+    let read = client.read(|view| async move { view.get(handle, "a").await });
+    ensure_not_enabled("a read at a moment", Box::pin(read).await)?;
     keys.touch("a", TTL).await?;
     Ok(())
 }

@@ -49,7 +49,7 @@ struct Sent {
 impl Sent {
     fn reply(&self, clock: u64, token: impl Into<bytes::Bytes>, result: v1::reply::Result) {
         let (tag, token, result) = (self.command.tag, token.into(), Some(result));
-        let reply = v1::Reply { tag, clock, token, result, receipt: None };
+        let reply = v1::Reply { tag, clock, token, result, receipt: None, moment: None };
         drop(self.replies.send(Ok(v1::ReplyFrame { replies: vec![reply], ..Default::default() })));
     }
 

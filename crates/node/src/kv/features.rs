@@ -2,7 +2,7 @@
 //!
 //! This concerns only a cluster whose upgrade is not finished: `init` and `admin upgrade finish` enable them all.
 
-use latitude_directory::{EXPIRY_LEVEL, REGIONS_LEVEL, SCANS_LEVEL, key};
+use latitude_directory::{EXPIRY_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL, SCANS_LEVEL, key};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
@@ -61,7 +61,8 @@ pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
 
 /// Rejects an operation until its feature level is enabled. An older node could neither apply it nor serve it.
 pub(crate) fn check_operation(cluster: &Cluster, command: &v1::Command) -> Result<(), Error> {
-    match command.operation.as_ref().and_then(needed_level) {
+    let of_moment = command.moment.as_ref().map(|_| ("reads at a moment", RELEASE_0_5_LEVEL));
+    match of_moment.or_else(|| command.operation.as_ref().and_then(needed_level)) {
         Some((feature, level)) if cluster.catalog.current().enabled_level() < level => {
             let message = format!(
                 "{feature} need feature level {level}: upgrade all nodes, and run `latitude admin upgrade finish`"

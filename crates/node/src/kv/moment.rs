@@ -40,7 +40,7 @@ use crate::host::frames::gather::NEAR;
 /// The size limit of the values of one read.
 const BYTES_MAX: usize = 12 << 20;
 /// The most ranges or keys that are read at once. It bounds the memory of a read that turns out too large.
-const CONCURRENT_MAX: usize = 32;
+pub(super) const CONCURRENT_MAX: usize = 32;
 /// The pause after all replicas of a range have failed.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(50),
@@ -99,6 +99,7 @@ pub(super) fn read<'a>(
             receipt,
             session: (wants_receipt || request.session.is_some()).then_some(session),
             extent: None,
+            moment: None,
         };
         Ok(answer.into_reply())
     })
@@ -424,7 +425,7 @@ impl Read<'_> {
     }
 }
 
-fn check_size(bytes: usize) -> Result<(), Error> {
+pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
     if bytes <= BYTES_MAX { Ok(()) } else { Err(too_large()) }
 }
 

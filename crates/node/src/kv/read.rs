@@ -7,6 +7,7 @@ pub(crate) mod full;
 mod gaps;
 pub(super) mod locks;
 mod page;
+mod rewind;
 mod sequential;
 mod staleness;
 mod strict;
@@ -105,7 +106,7 @@ impl Serving<'_> {
         if self.wants_full_receipt() {
             self.fill_read_receipt(&mut receipt, reader, &evidence, as_of, unfolded)?;
         }
-        Ok(Answer { result, receipt, session, extent })
+        Ok(Answer { result, receipt, session, extent, moment: None })
     }
 
     /// Reads the rows of a get or a scan, and sets the fields of the receipt that depend on them.
@@ -155,15 +156,7 @@ impl Serving<'_> {
                 // These rows and those of later pages may depend on each other, which one snapshot cannot check.
                 receipt.not_closed =
                     evidence.session_effect == SessionEffect::Causal && page.resume.is_some();
-                if scan.paging == Paging::Marked {
-                    page.marks =
-                        Vec::from_iter(span_of_page(scan, &page).map(|span| v1::SpanMark {
-                            start: Bytes::copy_from_slice(span.start()),
-                            end: span.end().map(Bytes::copy_from_slice),
-                            mark: meta.last_commit_ts.time.0,
-                            keyspace_id: meta.keyspace.0,
-                        }));
-                }
+                page.marks = marks_of_page(scan, &page, meta.keyspace, meta.last_commit_ts.time);
                 if let Some(closed) = evidence.reached
                     && scan.span.without(&meta.span).next().is_none()
                 {
@@ -313,6 +306,24 @@ fn span_of_page(scan: &Scan, page: &v1::ScanResult) -> Option<KeySpan> {
         Some(resume) if scan.reverse => KeySpan::new(resume, scan.span.end()),
         Some(resume) => KeySpan::new(scan.span.start(), Some(resume)),
     }
+}
+
+/// The marks of a page from one range, if its scan requests them.
+fn marks_of_page(
+    scan: &Scan,
+    page: &v1::ScanResult,
+    keyspace: KeyspaceId,
+    mark: Timestamp,
+) -> Vec<v1::SpanMark> {
+    if scan.paging != Paging::Marked {
+        return Vec::new();
+    }
+    Vec::from_iter(span_of_page(scan, page).map(|span| v1::SpanMark {
+        start: Bytes::copy_from_slice(span.start()),
+        end: span.end().map(Bytes::copy_from_slice),
+        mark: mark.0,
+        keyspace_id: keyspace.0,
+    }))
 }
 
 /// The keys of a span from the key at which its scan resumes.

@@ -4,6 +4,7 @@ mod collections;
 mod fingerprint;
 #[cfg(test)]
 mod fuzz;
+mod moment;
 #[cfg(test)]
 mod tests;
 pub(super) mod transaction;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_consistency as levels;
-use latitude_consistency::{Plan, Token};
+use latitude_consistency::{Moment, Plan, Token};
 use latitude_directory::KeyspaceRecord;
 use latitude_range::{Extension, Op, Query, Reduction, Transaction, ValueType};
 use latitude_rpc::pb::v1;
@@ -142,6 +143,8 @@ pub(crate) struct Request {
     pub(crate) session: Option<Token>,
     /// Whether this node created the session for a client that sent none.
     pub(crate) session_is_implicit: bool,
+    /// The moment that a read continues.
+    pub(crate) moment: Option<Arc<Moment>>,
     /// The staleness bound that a read must prove.
     pub(crate) staleness_max: Option<Duration>,
     /// The number of replicas that must have a write on disk before the reply. 0 means the level's default.
@@ -261,7 +264,7 @@ impl Request {
             |level| levels::plan(class, Some(level), keyspace_levels),
         )?;
         let mut fallback = None;
-        let plan = match planned {
+        let mut plan = match planned {
             Ok(plan) => plan,
             Err(error) => {
                 fallback = Some(error.reason);
@@ -272,10 +275,11 @@ impl Request {
             scan.check_level(plan.level)?;
             accept.retain(|weaker| scan.check_level(weaker.level).is_ok());
         }
-        let session = match &command.token[..] {
+        let mut session = match &command.token[..] {
             [] => None,
             token => Some(Token::decode_for(token, cluster)?),
         };
+        let moment = moment::parse(&command, cluster, &mut plan, &mut session)?;
         if command.request_id.len() > REQUEST_ID_LEN_MAX {
             let message = format!("the request id has more than {REQUEST_ID_LEN_MAX} bytes");
             return Err(Error::new(Reason::ArgumentInvalid, message));
@@ -310,6 +314,7 @@ impl Request {
             region: command.region,
             session,
             session_is_implicit: false,
+            moment,
             staleness_max: command.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
             ack_replicas: command.ack_replicas as usize,
             accept,

@@ -39,7 +39,7 @@ use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
-use crate::kv::{features, lookup, moment, quorum};
+use crate::kv::{at_moment, features, lookup, moment, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -176,7 +176,11 @@ async fn route(
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
-    if let Operation::GetMany { keys } = &request.operation {
+    if command.moment.is_some() {
+        if !request.moment.as_ref().is_some_and(|moment| moment.is_for_one_range) {
+            return at_moment::read(kv, command, request, keyspace, started).await;
+        }
+    } else if let Operation::GetMany { keys } = &request.operation {
         return moment::read(kv, command, request, keys, keyspace, started).await;
     }
     let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {

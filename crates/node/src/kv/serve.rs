@@ -37,6 +37,8 @@ pub(crate) struct Answer {
     pub(super) session: Option<Token>,
     /// Set for a strict or sequential page, and for such a get in a range with locks.
     pub(super) extent: Option<Box<Extent>>,
+    /// Set for a read at a moment.
+    pub(super) moment: Option<Box<v1::MomentReply>>,
 }
 
 /// A request being served here.
@@ -65,6 +67,7 @@ pub(crate) async fn serve(
         Route::ThroughLog => serving.log_write().await,
         Route::LocalWrite if serving.reads_first() => serving.read_then_write().await,
         Route::LocalWrite => serving.local_write(&[]).await,
+        _ if request.moment.is_some() => serving.read_at_moment().await,
         // Boxed, so that the futures of other requests stay small.
         _ if request.scan().is_some() => Box::pin(serving.serve_scan()).await,
         Route::ReadIndex => serving.strict_read().await,
@@ -227,6 +230,7 @@ impl Answer {
         // The token's clock covers only the token's contents. If it included this node's clock, a node with a
         // wrong clock would corrupt every session that reads from it.
         let token = self.session.map(|session| session.encode()).unwrap_or_default().into();
-        v1::Reply { result: Some(self.result), receipt, token, ..v1::Reply::default() }
+        let moment = self.moment.map(|moment| *moment);
+        v1::Reply { result: Some(self.result), receipt, token, moment, ..v1::Reply::default() }
     }
 }

@@ -48,6 +48,11 @@ impl Streams {
             && (state.overlays.bytes() > 0 || !state.unclaimed.is_empty())
     }
 
+    /// An upper bound on the origin timestamps of the local writes that this node has acknowledged.
+    pub(crate) fn last_own_write(&self) -> Timestamp {
+        self.state().frontier_of_writes()
+    }
+
     /// Whether the unfolded deltas of the range, or of the node, have reached their quota.
     pub(crate) fn is_at_quota(&self, range: RangeId) -> bool {
         let overlays = &self.state().overlays;

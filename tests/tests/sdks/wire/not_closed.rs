@@ -61,6 +61,6 @@ fn reply(sent: &Sent, result: v1::reply::Result, (level, not_closed): (v1::Level
     let (tag, result) = (sent.command.tag, Some(result));
     let token =
         Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 0 }).encode().into();
-    let reply = v1::Reply { tag, clock: CLOCK, token, result, receipt };
+    let reply = v1::Reply { tag, clock: CLOCK, token, result, receipt, moment: None };
     drop(sent.replies.send(Ok(v1::ReplyFrame { replies: vec![reply], ..Default::default() })));
 }

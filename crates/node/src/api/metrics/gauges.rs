@@ -122,7 +122,7 @@ const GAUGES: &[Reading] = &[
         at.services.cluster.peers.relayed_links().len() as u64
     }),
     ("watches", "Open watches of clients", |at| at.services.connections.watches.count() as u64),
-    ("change_buffer_bytes", "Memory of the recent changes that replicas keep for watches", |at| {
+    ("change_buffer_bytes", "Memory of the recent changes kept for watches and moments", |at| {
         at.services.replicas.shared.change_buffers().bytes() as u64
     }),
     ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),

@@ -268,6 +268,7 @@ impl Request {
             region: header.region.clone(),
             session: call.token.as_deref().map(Token::decode).transpose()?,
             session_is_implicit: false,
+            moment: None,
             staleness_max: None,
             ack_replicas: header.ack_replicas,
             accept: VecDeque::new(),

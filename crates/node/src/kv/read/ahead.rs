@@ -140,7 +140,7 @@ impl Serving<'_> {
 
     /// The replicas of the following ranges, up to the first that this node lacks or serves faster under a lease.
     /// Also returns the number of leading ranges for which a separate request would cross regions.
-    fn following_replicas(&self) -> (Vec<Replica>, usize) {
+    pub(super) fn following_replicas(&self) -> (Vec<Replica>, usize) {
         let Self { kv, handle, request, .. } = *self;
         let Some(scan) = request.scan() else { return (Vec::new(), 0) };
         let mut ranges = following_ranges(kv, handle.record.keyspace, scan, RANGES_MAX);
@@ -161,7 +161,7 @@ impl Serving<'_> {
     }
 
     /// The time at which to reply with the rows so far.
-    fn close_by(&self) -> Instant {
+    pub(super) fn close_by(&self) -> Instant {
         let now = Instant::now();
         let wait = CLOSE_TIMEOUT.duration(&self.kv.cluster.peers);
         now + wait.min(self.give_up_at().saturating_duration_since(now) / 2)

@@ -278,7 +278,13 @@ impl<'a> Assembly<'a> {
             receipt.covers_session = true;
             receipt.server_us = serving.started.elapsed().as_micros() as u64;
         }
-        Answer { result: v1::reply::Result::Scan(page), receipt, session, extent: None }
+        Answer {
+            result: v1::reply::Result::Scan(page),
+            receipt,
+            session,
+            extent: None,
+            moment: None,
+        }
     }
 
     fn avoid(&mut self, range: RangeId, node: NodeId) {

@@ -80,7 +80,10 @@ impl SnapshotLocks {
     }
 }
 
-fn oldest_lock<'a>(locks: &Locks, spans: impl IntoIterator<Item = &'a KeySpan>) -> Timestamp {
+pub(super) fn oldest_lock<'a>(
+    locks: &Locks,
+    spans: impl IntoIterator<Item = &'a KeySpan>,
+) -> Timestamp {
     let votes = spans.into_iter().filter_map(|span| locks.oldest_exclusive(span));
     votes.min().unwrap_or(Timestamp::MAX)
 }

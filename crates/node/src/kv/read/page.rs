@@ -16,7 +16,7 @@ use crate::kv::request::{Paging, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 
 /// A scan of at most this many rows usually ends in its first range, so it does no work in advance.
-const SHORT_ROWS_MAX: usize = 100;
+pub(super) const SHORT_ROWS_MAX: usize = 100;
 
 impl Serving<'_> {
     /// Serves one page of a scan or a query.

@@ -25,6 +25,7 @@ use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::quorum;
 use crate::kv::request::Request;
+use crate::kv::watch::poll::DISTANCE_PRECISION;
 use crate::replica::handle::{Replica, no_quorum};
 
 /// The pauses between rounds.
@@ -279,7 +280,10 @@ impl<'a> Search<'a> {
         };
         let own = self.cluster.node().ok();
         let others = nodes.into_iter().filter(|node| Some(*node) != own);
-        self.choice.nearest(self.cluster, others, Duration::ZERO)
+        // The reads of a moment should stay with the replica that keeps its rows.
+        let precision =
+            if self.request.moment.is_some() { DISTANCE_PRECISION } else { Duration::ZERO };
+        self.choice.nearest(self.cluster, others, precision)
     }
 
     /// Ends a round in which all reachable nodes were tried: pauses or gives up.

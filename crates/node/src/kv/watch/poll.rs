@@ -46,7 +46,7 @@ const CHECKS_MAX: u32 = 5;
 /// How long a poll waits for a closed timestamp or for its session.
 const PREPARE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 4 };
 /// Smaller differences in distance must not move a watch back and forth.
-const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
+pub(crate) const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
 /// How long a poll waits for the child of a split to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 

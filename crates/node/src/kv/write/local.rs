@@ -155,7 +155,7 @@ impl Serving<'_> {
             false => WriteResult::Edited { version, existed: existed.to_vec() },
         };
         let result = result_of(op, &done, Duration::ZERO);
-        Ok(Answer { result, receipt, session, extent: None })
+        Ok(Answer { result, receipt, session, extent: None, moment: None })
     }
 
     /// Reads the state of the write's key on this replica.

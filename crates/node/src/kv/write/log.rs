@@ -187,7 +187,7 @@ impl Serving<'_> {
             }
             session
         });
-        Ok(Answer { result, receipt, session, extent: None })
+        Ok(Answer { result, receipt, session, extent: None, moment: None })
     }
 
     /// Identifies this attempt of a write. Fails if this replica is not the leader.

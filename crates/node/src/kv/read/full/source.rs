@@ -352,12 +352,15 @@ fn extend(read: &mut Buffered, buffer: &ChangeBuffer, span: &KeySpan) -> Result<
 }
 
 /// The time of the replica's last entry. The applied position alone may lack a fold that the origins show.
-fn last_entry(handle: &Replica) -> Timestamp {
+pub(in crate::kv::read) fn last_entry(handle: &Replica) -> Timestamp {
     let published = handle.group.summary().map(|summary| summary.meta.last_commit_ts);
     handle.group.applied_position().1.max(published.unwrap_or_default()).time
 }
 
-async fn applied_up_to(handle: &Replica, entry: Timestamp) -> Result<(), Error> {
+pub(in crate::kv::read) async fn applied_up_to(
+    handle: &Replica,
+    entry: Timestamp,
+) -> Result<(), Error> {
     loop {
         let (position, commit_ts) = handle.group.applied_position();
         if commit_ts.time >= entry {
@@ -371,7 +374,7 @@ fn at(time: Timestamp) -> CommitTimestamp {
     CommitTimestamp { time, ..CommitTimestamp::ZERO }
 }
 
-fn behind() -> Error {
+pub(in crate::kv::read) fn behind() -> Error {
     Error::new(Reason::ReplicaBehind, "a replica did not catch up with its range in time")
 }
 

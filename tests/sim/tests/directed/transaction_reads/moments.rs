@@ -1,0 +1,280 @@
+//! The rules of reads at a moment, as `docs/internals/moments.md` numbers them.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use latitude_client::wire::command::Operation;
+use latitude_client::wire::condition::Expected;
+use latitude_client::{Level, RangeId, Reason, wire};
+use latitude_sim::workload::KEYSPACE;
+use tokio::time::sleep;
+use tokio::try_join;
+
+use super::super::read_ahead::ROUND_TRIP;
+use super::super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
+use super::{
+    DELAY, TRANSFER, commit, fill, get_many, half_finished, scan_from, sequential, strict, text,
+    with_slow_link,
+};
+
+/// The client of one function.
+#[derive(Clone)]
+struct Function<'a> {
+    script: &'a Script,
+    node: u32,
+    level: Level,
+    moment: Bytes,
+    token: Bytes,
+}
+
+impl<'a> Function<'a> {
+    fn new(script: &'a Script, node: u32, level: Level) -> Self {
+        Self { script, node, level, moment: Bytes::new(), token: Bytes::new() }
+    }
+
+    fn command(&self, read: Operation) -> wire::Command {
+        let (moment, token) = (Some(self.moment.clone()), self.token.clone());
+        wire::Command { moment, token, no_forward: true, ..command(self.level, read) }
+    }
+
+    /// `expected` is `again`, or the values and perhaps `exact`.
+    async fn expect(&mut self, read: Operation, expected: &str) -> Result<wire::reply::Result> {
+        let subject = format!("{} at n{}, expecting `{expected}`: {read:?}", self.level, self.node);
+        let reply = Box::pin(self.script.host.send(self.node, self.command(read))).await;
+        let reply = reply.context(subject.clone())?;
+        let wire::MomentReply { moment, run_again, exact } =
+            reply.moment.clone().context("no moment")?;
+        let flags = [if run_again { "again" } else { "" }, if exact { ", exact" } else { "" }];
+        let found = text(&reply) + &flags.concat();
+        ensure!(found == expected, "{subject} returns `{found}`");
+        self.moment = moment;
+        reply.result.context("no result")
+    }
+
+    async fn get(&mut self, keys: &[&'static str], expected: &str) -> Result<()> {
+        self.expect(get_many(keys), expected).await.map(drop)
+    }
+}
+
+async fn holds(script: &Script, key: &'static str, expected: Expected) -> Result<bool> {
+    let condition = Some(wire::Condition { key: key.into(), expected: Some(expected) });
+    let conditions = vec![wire::CommitCondition { condition, ..Default::default() }];
+    let check = Operation::Commit(wire::Commit { conditions, ..Default::default() });
+    let reply = script.send(1, Level::Strict, check).await?;
+    Ok(matches!(reply.result, Some(wire::reply::Result::Commit(result)) if result.applied))
+}
+
+/// Rules 1, 2 and 7.
+#[test]
+fn later_changes_are_hidden_from_the_reads_but_not_from_a_commit() {
+    play(layout(41, 3), split_at(&[]), async |script| {
+        commit(script, 1, &[("a", "old"), ("b", "old")]).await?;
+        let mut function = Function::new(script, 1, Level::Strict);
+        for (rows, is_current) in [("a=old b=old, exact", true), ("b=old a=old, exact", false)] {
+            let scan = wire::Scan { report_marks: true, reverse: !is_current, ..scan_from("") };
+            let page = function.expect(Operation::Scan(scan), rows).await?;
+            let many =
+                function.expect(get_many(&["a", "c", "b", "a"]), "old none old old, exact").await?;
+            let (wire::reply::Result::Scan(page), wire::reply::Result::GetMany(many)) =
+                (page, many)
+            else {
+                bail!("the results have other types");
+            };
+            assert_eq!(holds(script, "", Expected::Span(page.marks[0].clone())).await?, is_current);
+            assert_eq!(
+                holds(script, "a", Expected::Changed(many.results[0].changed)).await?,
+                is_current
+            );
+            commit(script, 1, &[("a", "new"), ("b", ""), ("c", "new")]).await?;
+        }
+
+        // Another replica lacks the rows, as after a move or a restart. So does this one after its lease.
+        sleep(8 * SECOND).await;
+        function.get(&["a"], "old, exact").await?;
+        let mut moved = Function { node: 2, ..function.clone() };
+        moved.get(&["b"], "again").await?;
+        moved.get(&["a", "b"], "new none, exact").await?;
+        sleep(11 * SECOND).await;
+        function.get(&["a"], "again").await
+    });
+}
+
+/// Rule 3.
+#[test]
+fn a_replica_that_lags_reaches_the_moment_first() {
+    play(layout(42, 3), split_at(&["m"]), async |script| {
+        let nodes = fill(script).await?;
+        script.on(move |cluster| cluster.delay(nodes.x, nodes.a, DELAY)).await;
+        let token = script.send(nodes.x, Level::Strict, put("x", "cause")).await?.token;
+        script.host.send(nodes.a, wire::Command { token, ..strict(put("a", "effect")) }).await?;
+        Function::new(script, nodes.a, Level::Sequential).get(&["a", "x"], "effect cause").await
+    });
+}
+
+/// Rules 2, 3 and 5.
+#[test]
+fn a_transaction_that_finishes_after_the_moment_is_whole_but_not_exact() {
+    with_slow_link(layout(43, 3), async |script, nodes| {
+        let begin = |level| Function::new(script, nodes.a, level);
+        let mut earlier = begin(Level::Strict);
+        earlier.get(&["a"], "old, exact").await?;
+        half_finished(script, nodes, TRANSFER, async || {
+            let (mut both, mut locked) = (begin(Level::Sequential), begin(Level::Strict));
+            both.get(&["a"], "new").await?;
+            let scan = both.expect(Operation::Scan(scan_from("m")), "x=new");
+            try_join!(scan, locked.get(&["x"], "new")).map(drop)
+        })
+        .await?;
+        earlier.get(&["a"], "old").await
+    });
+}
+
+/// Rules 4 and 5.
+#[test]
+fn a_fast_clock_hides_no_acknowledged_write_and_costs_one_run() {
+    play(layout(44, 3), split_at(&["m"]), async |script| {
+        let nodes = fill(script).await?;
+        let begin = || Function::new(script, nodes.a, Level::Strict);
+        begin().get(&["a", "x"], "old old").await?;
+        // The reader's node does not learn of the fast clock before it chooses the moment.
+        for sender in [nodes.x, nodes.coordinator] {
+            script.on(move |cluster| cluster.delay(sender, nodes.a, DELAY / 2)).await;
+        }
+        script.on(move |cluster| cluster.skew(nodes.x, 200)).await;
+        script.send(nodes.x, Level::Strict, put("x", "new")).await?;
+        let (mut function, mut direct) = (begin(), begin());
+        try_join!(function.get(&["a"], "old, exact"), direct.get(&["x"], "new, exact"))?;
+        function.get(&["x"], "again").await?;
+        script.send(nodes.x, Level::Strict, put("x", "later")).await?;
+        function.get(&["a"], "old").await?;
+        function.get(&["x"], "new").await
+    });
+}
+
+/// Rules 4 and 6.
+#[test]
+fn local_writes_and_expiries_count_only_up_to_the_first_read() {
+    play(layout(45, 3), split_at(&[]), async |script| {
+        let [_, node, _] = script.nodes_of("a").await?;
+        let token = script.send(node, Level::Causal, put("a", "own")).await?.token;
+        let mut function = Function { token, ..Function::new(script, node, Level::Sequential) };
+        function.get(&["a"], "own").await?;
+        function.token = script.send(node, Level::Causal, put("a", "later")).await?.token;
+        Function::new(script, node, Level::Strict).get(&["a"], "later, exact").await?;
+        function.get(&["a"], "own").await?;
+
+        for (key, ttl_ms) in [("b", 1000), ("c", 1)] {
+            script
+                .host
+                .send(node, wire::Command { ttl_ms: Some(ttl_ms), ..strict(put(key, "brief")) })
+                .await?;
+        }
+        let mut function = Function::new(script, node, Level::Strict);
+        function.get(&["b", "c"], "brief none, exact").await?;
+        sleep(SECOND).await;
+        Function::new(script, node, Level::Strict).get(&["b"], "none, exact").await?;
+        function.get(&["b", "c"], "brief none, exact").await
+    });
+}
+
+#[test]
+fn a_split_or_a_recreated_keyspace_costs_one_run_at_a_node_without_a_replica() {
+    play(layout(46, 4), split_at(&[]), async |script| {
+        let replicas = script.nodes_of("a").await?;
+        let node = (1..=4).find(|node| !replicas.contains(node)).context("no fourth node")?;
+        commit(script, node, &[("a", "old"), ("x", "old")]).await?;
+        let mut function = Function::new(script, node, Level::Strict);
+        function.get(&["a", "x"], "old old, exact").await?;
+        commit(script, node, TRANSFER).await?;
+        script.split("m").await?;
+        function.get(&["a"], "old, exact").await?;
+        function.get(&["a", "x"], "again").await?;
+        function.get(&["x", "a"], "new new").await?;
+
+        let admin = script.host.client.admin();
+        for range in admin.ranges(KEYSPACE).await? {
+            script.on(move |cluster| cluster.range_dropped(RangeId(range.range_id))).await;
+        }
+        admin.drop_keyspace(KEYSPACE).await?;
+        admin
+            .create_keyspace(wire::CreateKeyspaceRequest { name: KEYSPACE.into(), ..split_at(&[]) })
+            .await?;
+        sleep(2 * SECOND).await;
+        function.get(&["a"], "again").await?;
+        function.get(&["a"], "none, exact").await
+    });
+}
+
+#[test]
+fn between_regions_a_strict_function_takes_few_trips_and_a_sequential_one_none() {
+    play(regions(47), split_at(&["b", "c", "d"]), async |script| {
+        let [node, ..] = script.nearest_first().await;
+        let mut function = Function::new(script, node, Level::Strict);
+        let started = script.host.now();
+        function.get(&["a"], "none, exact").await?;
+        let first = script.host.now() - started;
+        function.get(&["a2"], "none, exact").await?;
+        let second = script.host.now() - started - first;
+        ensure!(
+            second < ROUND_TRIP && first - second < 3 * ROUND_TRIP / 2,
+            "{first:?}, {second:?}"
+        );
+
+        // All further ranges of a scan cost one run together.
+        for key in ["b", "c", "d"] {
+            script.send(node, Level::Strict, put(key, "new")).await?;
+        }
+        for (start, page) in
+            [("b", "again"), ("b", "b=new ..c"), ("c", "c=new ..d"), ("d", "d=new")]
+        {
+            function.expect(Operation::Scan(scan_from(start)), page).await?;
+        }
+
+        let begin = || Function::new(script, node, Level::Sequential);
+        begin().get(&["a", "b", "d"], "none new new").await?;
+        script.on(move |cluster| cluster.isolate(node)).await;
+        begin().get(&["a", "b", "d"], "none new new").await
+    });
+}
+
+#[test]
+fn a_moment_from_the_future_is_refused_and_one_of_another_cluster_begins_again() {
+    let kept = Rc::new(Cell::new(Bytes::new()));
+    let keep = Rc::clone(&kept);
+    play(layout(48, 3), split_at(&[]), async move |script| {
+        sleep(5 * SECOND).await;
+        let mut function = Function::new(script, 1, Level::Strict);
+        function.get(&["a"], "none, exact").await?;
+        keep.set(function.moment);
+        Ok(())
+    });
+    let (future, read) = (kept.take(), || get_many(&["a"]));
+    let foreign = future.clone();
+    play(layout(48, 3), split_at(&[]), async move |script| {
+        let snapshot = Operation::Scan(wire::Scan { snapshot: true, ..scan_from("") });
+        let bounded = wire::Command { max_staleness_ms: Some(9), ..sequential(read()) };
+        let refused = vec![
+            (strict(read()), future.clone(), Reason::TokenFromFuture),
+            (strict(read()), future.slice(..9), Reason::ArgumentInvalid),
+            (sequential(read()), future, Reason::ArgumentInvalid),
+            (command(Level::Causal, read()), Bytes::new(), Reason::ArgumentInvalid),
+            (bounded, Bytes::new(), Reason::ArgumentInvalid),
+            (strict(snapshot), Bytes::new(), Reason::ArgumentInvalid),
+            (strict(get("a")), Bytes::new(), Reason::ArgumentInvalid),
+            (strict(put("a", "new")), Bytes::new(), Reason::ArgumentInvalid),
+        ];
+        for (command, moment, reason) in refused {
+            let command = wire::Command { moment: Some(moment), ..command };
+            let error = script.host.send(1, command.clone()).await.err();
+            assert_eq!(error.map(|error| error.reason), Some(reason), "{command:?}");
+        }
+        Ok(())
+    });
+    play(layout(49, 3), split_at(&[]), async move |script| {
+        let mut function = Function { moment: foreign, ..Function::new(script, 1, Level::Strict) };
+        function.get(&["a"], "again").await?;
+        function.get(&["a"], "none, exact").await
+    });
+}
