@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Op, Value, ValueType};
-use latitude_storage::{Column, Scan, View, key};
+use latitude_storage::{Column, Kind, Scan, Tier, View, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Key, KeySpan, OperationId, OriginTimestamps, RangeId, Timestamp,
     WriteTime,
@@ -35,6 +35,7 @@ pub struct Reader<'a> {
     now: Timestamp,
     inspect: Option<Inspect<'a>>,
     rewind: Option<&'a Rewind<'a>>,
+    tier: Tier,
 }
 
 type Inspect<'a> = &'a (dyn Fn(&RangeMeta, &Key, &ValueRow) + Sync);
@@ -115,7 +116,14 @@ impl<'a> Reader<'a> {
             now: Timestamp::ZERO,
             inspect: None,
             rewind: None,
+            tier: Tier::Disk,
         }
+    }
+
+    /// Names the tier of the view. In [`Tier::Cache`], a scan over many deleted keys also fails with [`Kind::Miss`], so
+    /// that the caller repeats it on a thread that serves no other request.
+    pub fn in_tier(self, tier: Tier) -> Self {
+        Self { tier, ..self }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
@@ -341,7 +349,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Page, ApplyError> {
         let mut page = Page::default();
         let Some(span) = request.span.intersection(&self.meta.span) else { return Ok(page) };
-        let (mut bytes, mut work) = (0, 0);
+        let (mut bytes, mut work, mut deleted) = (0, 0, 0);
         let work_max = request.bytes_max.max(WORK_BYTES_MIN).saturating_mul(WORK_PER_BYTE);
         for found in self.rows(&span, request.reverse) {
             let (user_key, row) = found?;
@@ -366,6 +374,11 @@ impl<'a> Reader<'a> {
             work += row_bytes;
             on_row(row_bytes);
             if !exists {
+                deleted += 1;
+                if self.tier == Tier::Cache && deleted > CACHED_TOMBSTONES_MAX {
+                    let message = "the scan passes many deleted keys";
+                    return Err(latitude_storage::Error::new(Kind::Miss, message).into());
+                }
                 continue;
             }
             let value = (!request.keys_only).then(|| row.read(self.meta.value_type));
@@ -457,6 +470,8 @@ const WORK_BYTES_MIN: usize = 1 << 10;
 pub(crate) const ROW_WORK: usize = 64;
 /// The number of a key's id rows to skip one by one before a new scan is cheaper.
 const IDS_STEPPED_MAX: u32 = 16;
+/// The most tombstones that a scan passes in [`Tier::Cache`]. They cost no more than a default page of rows.
+const CACHED_TOMBSTONES_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests {
@@ -553,6 +568,10 @@ mod tests {
             let (limit, bytes_max, keys_only) = (2, 10_000, false);
             let mut request =
                 ScanRequest { span: KeySpan::all(), reverse, limit, bytes_max, keys_only };
+            let cached = Reader::new(meta.id, &engine).unwrap().in_tier(Tier::Cache);
+            assert!(cached.scan(&ScanRequest { bytes_max: 9_000, ..request.clone() }).is_ok());
+            let long = cached.scan(&request);
+            assert!(matches!(long, Err(ApplyError::Storage(error)) if error.kind == Kind::Miss));
             let mut found = Vec::new();
             let mut pages = 0;
             loop {

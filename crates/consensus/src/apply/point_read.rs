@@ -79,7 +79,7 @@ impl Published {
             Some(register) => Source::Register(register),
             None => Source::Snapshot(engine.snapshot_in(Tier::Cache)),
         };
-        Base { engine, range, source }
+        Base { engine, range, source, tier: Tier::Cache }
     }
 
     /// Reads a register's row. `None` if the read needs a snapshot, as for other value types, which also have
@@ -114,6 +114,7 @@ pub struct Base<'a> {
     engine: &'a dyn Engine,
     range: RangeId,
     source: Source<'a>,
+    tier: Tier,
 }
 
 enum Source<'a> {
@@ -124,7 +125,7 @@ enum Source<'a> {
 impl Base<'_> {
     /// Returns the current base, whose reads use this tier.
     pub fn in_tier(self, tier: Tier) -> Self {
-        Self { source: Source::Snapshot(self.engine.snapshot_in(tier)), ..self }
+        Self { source: Source::Snapshot(self.engine.snapshot_in(tier)), tier, ..self }
     }
 
     /// Returns a reader of the base.
@@ -136,7 +137,9 @@ impl Base<'_> {
             Source::Register(register) => {
                 Ok(Reader::with_meta(Arc::clone(&register.head.summary.meta), register))
             }
-            Source::Snapshot(snapshot) => Reader::new(self.range, &**snapshot),
+            Source::Snapshot(snapshot) => {
+                Ok(Reader::new(self.range, &**snapshot)?.in_tier(self.tier))
+            }
         }
     }
 }
