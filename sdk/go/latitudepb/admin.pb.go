@@ -8261,7 +8261,9 @@ type HistorySample struct {
 	// The successful requests of this interval only.
 	Latencies []*Latencies `protobuf:"bytes,3,rep,name=latencies,proto3" json:"latencies,omitempty"`
 	// The failed ones, without redirects.
-	Errors        []*ErrorCount `protobuf:"bytes,4,rep,name=errors,proto3" json:"errors,omitempty"`
+	Errors []*ErrorCount `protobuf:"bytes,4,rep,name=errors,proto3" json:"errors,omitempty"`
+	// The requests that met a conflict. The reason is the `cause` label of the metric `latitude_conflicts_total`.
+	Conflicts     []*ErrorCount `protobuf:"bytes,5,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8320,6 +8322,13 @@ func (x *HistorySample) GetLatencies() []*Latencies {
 func (x *HistorySample) GetErrors() []*ErrorCount {
 	if x != nil {
 		return x.Errors
+	}
+	return nil
+}
+
+func (x *HistorySample) GetConflicts() []*ErrorCount {
+	if x != nil {
+		return x.Conflicts
 	}
 	return nil
 }
@@ -9710,14 +9719,15 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\fHistoryReply\x124\n" +
 	"\asamples\x18\x01 \x03(\v2\x1a.latitude.v1.HistorySampleR\asamples\x122\n" +
 	"\amissing\x18\x02 \x03(\v2\x18.latitude.v1.MissingNodeR\amissing\x12\x1e\n" +
-	"\vnow_unix_ms\x18\x03 \x01(\x04R\tnowUnixMs\"\xb6\x01\n" +
+	"\vnow_unix_ms\x18\x03 \x01(\x04R\tnowUnixMs\"\xed\x01\n" +
 	"\rHistorySample\x12 \n" +
 	"\ffrom_unix_ms\x18\x01 \x01(\x04R\n" +
 	"fromUnixMs\x12\x1c\n" +
 	"\n" +
 	"to_unix_ms\x18\x02 \x01(\x04R\btoUnixMs\x124\n" +
 	"\tlatencies\x18\x03 \x03(\v2\x16.latitude.v1.LatenciesR\tlatencies\x12/\n" +
-	"\x06errors\x18\x04 \x03(\v2\x17.latitude.v1.ErrorCountR\x06errors\":\n" +
+	"\x06errors\x18\x04 \x03(\v2\x17.latitude.v1.ErrorCountR\x06errors\x125\n" +
+	"\tconflicts\x18\x05 \x03(\v2\x17.latitude.v1.ErrorCountR\tconflicts\":\n" +
 	"\n" +
 	"ErrorCount\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
@@ -10129,99 +10139,100 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	120, // 96: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
 	63,  // 97: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
 	124, // 98: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
-	12,  // 99: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
-	130, // 100: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
-	130, // 101: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
-	129, // 102: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
-	120, // 103: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
-	130, // 104: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
-	9,   // 105: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
-	11,  // 106: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
-	18,  // 107: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
-	21,  // 108: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
-	23,  // 109: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
-	111, // 110: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
-	26,  // 111: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
-	29,  // 112: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
-	34,  // 113: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
-	36,  // 114: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
-	39,  // 115: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
-	41,  // 116: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
-	43,  // 117: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
-	45,  // 118: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
-	48,  // 119: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
-	50,  // 120: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
-	52,  // 121: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
-	57,  // 122: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
-	69,  // 123: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
-	72,  // 124: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
-	76,  // 125: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
-	67,  // 126: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
-	78,  // 127: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
-	80,  // 128: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
-	84,  // 129: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
-	86,  // 130: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
-	94,  // 131: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
-	96,  // 132: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
-	98,  // 133: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
-	100, // 134: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
-	131, // 135: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
-	133, // 136: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
-	103, // 137: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
-	104, // 138: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
-	89,  // 139: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
-	117, // 140: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
-	121, // 141: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
-	125, // 142: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
-	127, // 143: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
-	107, // 144: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
-	109, // 145: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
-	10,  // 146: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
-	12,  // 147: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
-	19,  // 148: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
-	22,  // 149: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
-	24,  // 150: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
-	112, // 151: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
-	27,  // 152: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
-	30,  // 153: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
-	35,  // 154: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
-	37,  // 155: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
-	40,  // 156: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
-	42,  // 157: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
-	44,  // 158: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
-	46,  // 159: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
-	49,  // 160: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
-	51,  // 161: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
-	53,  // 162: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
-	58,  // 163: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
-	70,  // 164: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
-	73,  // 165: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
-	77,  // 166: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
-	68,  // 167: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
-	79,  // 168: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
-	82,  // 169: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
-	85,  // 170: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
-	87,  // 171: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
-	95,  // 172: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
-	97,  // 173: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
-	99,  // 174: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
-	101, // 175: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
-	132, // 176: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
-	134, // 177: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
-	104, // 178: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
-	106, // 179: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
-	90,  // 180: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
-	118, // 181: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
-	122, // 182: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
-	126, // 183: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
-	128, // 184: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
-	108, // 185: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
-	110, // 186: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
-	146, // [146:187] is the sub-list for method output_type
-	105, // [105:146] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	124, // 99: latitude.v1.HistorySample.conflicts:type_name -> latitude.v1.ErrorCount
+	12,  // 100: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
+	130, // 101: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
+	130, // 102: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
+	129, // 103: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
+	120, // 104: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
+	130, // 105: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
+	9,   // 106: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
+	11,  // 107: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
+	18,  // 108: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
+	21,  // 109: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
+	23,  // 110: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
+	111, // 111: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
+	26,  // 112: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
+	29,  // 113: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
+	34,  // 114: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
+	36,  // 115: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
+	39,  // 116: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
+	41,  // 117: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
+	43,  // 118: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
+	45,  // 119: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
+	48,  // 120: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
+	50,  // 121: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
+	52,  // 122: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
+	57,  // 123: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
+	69,  // 124: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
+	72,  // 125: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
+	76,  // 126: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
+	67,  // 127: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
+	78,  // 128: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
+	80,  // 129: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
+	84,  // 130: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
+	86,  // 131: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
+	94,  // 132: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
+	96,  // 133: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
+	98,  // 134: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
+	100, // 135: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
+	131, // 136: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
+	133, // 137: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
+	103, // 138: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
+	104, // 139: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
+	89,  // 140: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
+	117, // 141: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
+	121, // 142: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
+	125, // 143: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
+	127, // 144: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
+	107, // 145: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
+	109, // 146: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
+	10,  // 147: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
+	12,  // 148: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
+	19,  // 149: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
+	22,  // 150: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
+	24,  // 151: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
+	112, // 152: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
+	27,  // 153: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
+	30,  // 154: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
+	35,  // 155: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
+	37,  // 156: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
+	40,  // 157: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
+	42,  // 158: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
+	44,  // 159: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
+	46,  // 160: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
+	49,  // 161: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
+	51,  // 162: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
+	53,  // 163: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
+	58,  // 164: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
+	70,  // 165: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
+	73,  // 166: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
+	77,  // 167: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
+	68,  // 168: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
+	79,  // 169: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
+	82,  // 170: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
+	85,  // 171: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
+	87,  // 172: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
+	95,  // 173: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
+	97,  // 174: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
+	99,  // 175: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
+	101, // 176: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
+	132, // 177: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
+	134, // 178: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
+	104, // 179: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
+	106, // 180: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
+	90,  // 181: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
+	118, // 182: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
+	122, // 183: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
+	126, // 184: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
+	128, // 185: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
+	108, // 186: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
+	110, // 187: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
+	147, // [147:188] is the sub-list for method output_type
+	106, // [106:147] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_admin_proto_init() }

@@ -288,6 +288,10 @@ type Command struct {
 	// The caller's W3C trace context, for the slow log. An invalid one is ignored. In Execute and Batch, the default is
 	// the call's `traceparent` header.
 	Traceparent string `protobuf:"bytes,60,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// Makes a GetMany or a Scan one of several reads at the same moment. See MomentReply. Present but empty: the node
+	// chooses a moment. The level must be strict or sequential, and the same for all reads of the moment. Not with
+	// `accept`, `max_staleness_ms`, `full_page`, `snapshot` or other operations.
+	Moment []byte `protobuf:"bytes,61,opt,name=moment,proto3,oneof" json:"moment,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*Command_Get
@@ -495,6 +499,13 @@ func (x *Command) GetTraceparent() string {
 		return x.Traceparent
 	}
 	return ""
+}
+
+func (x *Command) GetMoment() []byte {
+	if x != nil {
+		return x.Moment
+	}
+	return nil
 }
 
 func (x *Command) GetOperation() isCommand_Operation {
@@ -3129,6 +3140,8 @@ type Reply struct {
 	Token []byte `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
 	// How the command was served.
 	Receipt *Receipt `protobuf:"bytes,4,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	// Set if the command had a `moment` and has not failed.
+	Moment *MomentReply `protobuf:"bytes,5,opt,name=moment,proto3" json:"moment,omitempty"`
 	// Types that are valid to be assigned to Result:
 	//
 	//	*Reply_Get
@@ -3204,6 +3217,13 @@ func (x *Reply) GetToken() []byte {
 func (x *Reply) GetReceipt() *Receipt {
 	if x != nil {
 		return x.Receipt
+	}
+	return nil
+}
+
+func (x *Reply) GetMoment() *MomentReply {
+	if x != nil {
+		return x.Moment
 	}
 	return nil
 }
@@ -3433,6 +3453,82 @@ func (*Reply_Commit) isReply_Result() {}
 
 func (*Reply_Error) isReply_Result() {}
 
+// Lets a client run a function whose reads, in any keyspaces, all show one moment. Nodes keep nothing for the client.
+//
+//  1. Send the first read with an empty `moment`, and hold the other reads until one such read has succeeded.
+//  2. Send all other reads, in parallel if you like, with the last `moment` that was received.
+//  3. At the first reply with `run_again`, keep its `moment` and discard the run, even if the function catches your
+//     error. Ignore the moments of the run's other replies. Run the function again from step 2, without a pause.
+//
+// Tokens, errors and retries work as for other reads. Any node serves these reads, even with `no_forward`. Send them
+// all to one nearby node, because a change of the node can cost a run. Do not hedge them or answer them from a cache.
+//
+// They fail with NOT_ENABLED until the cluster has enabled feature level 8. An older node ignores `moment`, and
+// returns an ordinary result without this message: treat that as NOT_ENABLED too.
+type MomentReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The opaque moment for the following reads. Never empty.
+	Moment []byte `protobuf:"bytes,1,opt,name=moment,proto3" json:"moment,omitempty"`
+	// The read is impossible at the command's moment, and the reply's result is empty. Never set for an empty moment.
+	RunAgain bool `protobuf:"varint,2,opt,name=run_again,json=runAgain,proto3" json:"run_again,omitempty"`
+	// Only at strict. A transaction needs no Commit if it writes nothing and all replies of its run are exact. Any other
+	// transaction must commit with the `changed` and `marks` of these replies as its conditions.
+	Exact         bool `protobuf:"varint,3,opt,name=exact,proto3" json:"exact,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MomentReply) Reset() {
+	*x = MomentReply{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MomentReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MomentReply) ProtoMessage() {}
+
+func (x *MomentReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MomentReply.ProtoReflect.Descriptor instead.
+func (*MomentReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *MomentReply) GetMoment() []byte {
+	if x != nil {
+		return x.Moment
+	}
+	return nil
+}
+
+func (x *MomentReply) GetRunAgain() bool {
+	if x != nil {
+		return x.RunAgain
+	}
+	return false
+}
+
+func (x *MomentReply) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
 type JoinResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3441,7 +3537,7 @@ type JoinResult struct {
 
 func (x *JoinResult) Reset() {
 	*x = JoinResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3549,7 @@ func (x *JoinResult) String() string {
 func (*JoinResult) ProtoMessage() {}
 
 func (x *JoinResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3562,7 @@ func (x *JoinResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResult.ProtoReflect.Descriptor instead.
 func (*JoinResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
 }
 
 type TouchResult struct {
@@ -3479,7 +3575,7 @@ type TouchResult struct {
 
 func (x *TouchResult) Reset() {
 	*x = TouchResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3491,7 +3587,7 @@ func (x *TouchResult) String() string {
 func (*TouchResult) ProtoMessage() {}
 
 func (x *TouchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3504,7 +3600,7 @@ func (x *TouchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResult.ProtoReflect.Descriptor instead.
 func (*TouchResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TouchResult) GetExists() bool {
@@ -3527,7 +3623,7 @@ type EditResult struct {
 
 func (x *EditResult) Reset() {
 	*x = EditResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3635,7 @@ func (x *EditResult) String() string {
 func (*EditResult) ProtoMessage() {}
 
 func (x *EditResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3648,7 @@ func (x *EditResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EditResult.ProtoReflect.Descriptor instead.
 func (*EditResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EditResult) GetVersion() *Version {
@@ -3584,7 +3680,7 @@ type GetPartResult struct {
 
 func (x *GetPartResult) Reset() {
 	*x = GetPartResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3692,7 @@ func (x *GetPartResult) String() string {
 func (*GetPartResult) ProtoMessage() {}
 
 func (x *GetPartResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3705,7 @@ func (x *GetPartResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartResult.ProtoReflect.Descriptor instead.
 func (*GetPartResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetPartResult) GetFound() *TypedValue {
@@ -3660,7 +3756,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3768,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3781,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetResult) GetValue() []byte {
@@ -3736,7 +3832,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +3844,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +3857,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Expiry) GetAtUnixMs() uint64 {
@@ -3788,7 +3884,7 @@ type GetManyResult struct {
 
 func (x *GetManyResult) Reset() {
 	*x = GetManyResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3800,7 +3896,7 @@ func (x *GetManyResult) String() string {
 func (*GetManyResult) ProtoMessage() {}
 
 func (x *GetManyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3813,7 +3909,7 @@ func (x *GetManyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetManyResult.ProtoReflect.Descriptor instead.
 func (*GetManyResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetManyResult) GetResults() []*GetResult {
@@ -3839,7 +3935,7 @@ type TransactResult struct {
 
 func (x *TransactResult) Reset() {
 	*x = TransactResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +3947,7 @@ func (x *TransactResult) String() string {
 func (*TransactResult) ProtoMessage() {}
 
 func (x *TransactResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +3960,7 @@ func (x *TransactResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactResult.ProtoReflect.Descriptor instead.
 func (*TransactResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *TransactResult) GetApplied() bool {
@@ -3915,7 +4011,7 @@ type CommitResult struct {
 
 func (x *CommitResult) Reset() {
 	*x = CommitResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4023,7 @@ func (x *CommitResult) String() string {
 func (*CommitResult) ProtoMessage() {}
 
 func (x *CommitResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4036,7 @@ func (x *CommitResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResult.ProtoReflect.Descriptor instead.
 func (*CommitResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CommitResult) GetApplied() bool {
@@ -4016,7 +4112,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4028,7 +4124,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4041,7 +4137,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LockResult) GetApplied() bool {
@@ -4082,7 +4178,7 @@ type TypedValue struct {
 
 func (x *TypedValue) Reset() {
 	*x = TypedValue{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4094,7 +4190,7 @@ func (x *TypedValue) String() string {
 func (*TypedValue) ProtoMessage() {}
 
 func (x *TypedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4107,7 +4203,7 @@ func (x *TypedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypedValue.ProtoReflect.Descriptor instead.
 func (*TypedValue) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *TypedValue) GetValue() isTypedValue_Value {
@@ -4208,7 +4304,7 @@ type Elements struct {
 
 func (x *Elements) Reset() {
 	*x = Elements{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4220,7 +4316,7 @@ func (x *Elements) String() string {
 func (*Elements) ProtoMessage() {}
 
 func (x *Elements) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4233,7 +4329,7 @@ func (x *Elements) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Elements.ProtoReflect.Descriptor instead.
 func (*Elements) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Elements) GetElements() [][]byte {
@@ -4253,7 +4349,7 @@ type Fields struct {
 
 func (x *Fields) Reset() {
 	*x = Fields{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4265,7 +4361,7 @@ func (x *Fields) String() string {
 func (*Fields) ProtoMessage() {}
 
 func (x *Fields) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4278,7 +4374,7 @@ func (x *Fields) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fields.ProtoReflect.Descriptor instead.
 func (*Fields) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Fields) GetFields() []*Field {
@@ -4298,7 +4394,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4310,7 +4406,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4323,7 +4419,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Field) GetField() []byte {
@@ -4353,7 +4449,7 @@ type Siblings struct {
 
 func (x *Siblings) Reset() {
 	*x = Siblings{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4461,7 @@ func (x *Siblings) String() string {
 func (*Siblings) ProtoMessage() {}
 
 func (x *Siblings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4474,7 @@ func (x *Siblings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Siblings.ProtoReflect.Descriptor instead.
 func (*Siblings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Siblings) GetSiblings() []*Sibling {
@@ -4406,7 +4502,7 @@ type Sibling struct {
 
 func (x *Sibling) Reset() {
 	*x = Sibling{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4418,7 +4514,7 @@ func (x *Sibling) String() string {
 func (*Sibling) ProtoMessage() {}
 
 func (x *Sibling) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4431,7 +4527,7 @@ func (x *Sibling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sibling.ProtoReflect.Descriptor instead.
 func (*Sibling) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Sibling) GetValue() []byte {
@@ -4458,7 +4554,7 @@ type WriteResult struct {
 
 func (x *WriteResult) Reset() {
 	*x = WriteResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4566,7 @@ func (x *WriteResult) String() string {
 func (*WriteResult) ProtoMessage() {}
 
 func (x *WriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4579,7 @@ func (x *WriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResult.ProtoReflect.Descriptor instead.
 func (*WriteResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WriteResult) GetVersion() *Version {
@@ -4508,7 +4604,7 @@ type CounterAddResult struct {
 
 func (x *CounterAddResult) Reset() {
 	*x = CounterAddResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4520,7 +4616,7 @@ func (x *CounterAddResult) String() string {
 func (*CounterAddResult) ProtoMessage() {}
 
 func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4533,7 +4629,7 @@ func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterAddResult.ProtoReflect.Descriptor instead.
 func (*CounterAddResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CounterAddResult) GetApplied() bool {
@@ -4570,7 +4666,7 @@ type CompareAndSetResult struct {
 
 func (x *CompareAndSetResult) Reset() {
 	*x = CompareAndSetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4678,7 @@ func (x *CompareAndSetResult) String() string {
 func (*CompareAndSetResult) ProtoMessage() {}
 
 func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4691,7 @@ func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSetResult.ProtoReflect.Descriptor instead.
 func (*CompareAndSetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CompareAndSetResult) GetApplied() bool {
@@ -4643,7 +4739,7 @@ type ScanResult struct {
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4751,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4764,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ScanResult) GetRows() []*Row {
@@ -4758,7 +4854,7 @@ type Aggregate struct {
 
 func (x *Aggregate) Reset() {
 	*x = Aggregate{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4866,7 @@ func (x *Aggregate) String() string {
 func (*Aggregate) ProtoMessage() {}
 
 func (x *Aggregate) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4879,7 @@ func (x *Aggregate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Aggregate.ProtoReflect.Descriptor instead.
 func (*Aggregate) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Aggregate) GetCount() uint64 {
@@ -4834,7 +4930,7 @@ type Number struct {
 
 func (x *Number) Reset() {
 	*x = Number{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +4942,7 @@ func (x *Number) String() string {
 func (*Number) ProtoMessage() {}
 
 func (x *Number) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +4955,7 @@ func (x *Number) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Number.ProtoReflect.Descriptor instead.
 func (*Number) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Number) GetKind() isNumber_Kind {
@@ -4914,7 +5010,7 @@ type Ranked struct {
 
 func (x *Ranked) Reset() {
 	*x = Ranked{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5022,7 @@ func (x *Ranked) String() string {
 func (*Ranked) ProtoMessage() {}
 
 func (x *Ranked) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5035,7 @@ func (x *Ranked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ranked.ProtoReflect.Descriptor instead.
 func (*Ranked) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Ranked) GetKey() []byte {
@@ -4972,7 +5068,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +5080,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +5093,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Row) GetKey() []byte {
@@ -5065,7 +5161,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5077,7 +5173,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5090,7 +5186,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchRequest) GetKeyspace() string {
@@ -5196,7 +5292,7 @@ type WatchFrame struct {
 
 func (x *WatchFrame) Reset() {
 	*x = WatchFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5208,7 +5304,7 @@ func (x *WatchFrame) String() string {
 func (*WatchFrame) ProtoMessage() {}
 
 func (x *WatchFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5221,7 +5317,7 @@ func (x *WatchFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrame.ProtoReflect.Descriptor instead.
 func (*WatchFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchFrame) GetEvents() []*Event {
@@ -5318,7 +5414,7 @@ type PassedTransaction struct {
 
 func (x *PassedTransaction) Reset() {
 	*x = PassedTransaction{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5330,7 +5426,7 @@ func (x *PassedTransaction) String() string {
 func (*PassedTransaction) ProtoMessage() {}
 
 func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5343,7 +5439,7 @@ func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassedTransaction.ProtoReflect.Descriptor instead.
 func (*PassedTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PassedTransaction) GetId() string {
@@ -5385,7 +5481,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5493,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5506,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Span) GetStart() []byte {
@@ -5451,7 +5547,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5463,7 +5559,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5476,7 +5572,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -5552,7 +5648,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5660,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5673,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BatchRequest) GetCommands() []*Command {
@@ -5598,7 +5694,7 @@ type BatchReply struct {
 
 func (x *BatchReply) Reset() {
 	*x = BatchReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5610,7 +5706,7 @@ func (x *BatchReply) String() string {
 func (*BatchReply) ProtoMessage() {}
 
 func (x *BatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5623,7 +5719,7 @@ func (x *BatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReply.ProtoReflect.Descriptor instead.
 func (*BatchReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *BatchReply) GetReplies() []*Reply {
@@ -5647,7 +5743,7 @@ type CommandFrame struct {
 
 func (x *CommandFrame) Reset() {
 	*x = CommandFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5659,7 +5755,7 @@ func (x *CommandFrame) String() string {
 func (*CommandFrame) ProtoMessage() {}
 
 func (x *CommandFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5672,7 +5768,7 @@ func (x *CommandFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandFrame.ProtoReflect.Descriptor instead.
 func (*CommandFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CommandFrame) GetCommands() []*Command {
@@ -5708,7 +5804,7 @@ type ReplyFrame struct {
 
 func (x *ReplyFrame) Reset() {
 	*x = ReplyFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5816,7 @@ func (x *ReplyFrame) String() string {
 func (*ReplyFrame) ProtoMessage() {}
 
 func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5829,7 @@ func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyFrame.ProtoReflect.Descriptor instead.
 func (*ReplyFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReplyFrame) GetReplies() []*Reply {
@@ -5774,7 +5870,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +5882,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +5895,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *HelloRequest) GetRegion() string {
@@ -5835,7 +5931,7 @@ type HelloReply struct {
 
 func (x *HelloReply) Reset() {
 	*x = HelloReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5847,7 +5943,7 @@ func (x *HelloReply) String() string {
 func (*HelloReply) ProtoMessage() {}
 
 func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5860,7 +5956,7 @@ func (x *HelloReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
 func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *HelloReply) GetClusterId() []byte {
@@ -5951,7 +6047,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5963,7 +6059,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5976,7 +6072,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LocateRequest) GetKeyspace() string {
@@ -6033,7 +6129,7 @@ type LocateReply struct {
 
 func (x *LocateReply) Reset() {
 	*x = LocateReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +6141,7 @@ func (x *LocateReply) String() string {
 func (*LocateReply) ProtoMessage() {}
 
 func (x *LocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +6154,7 @@ func (x *LocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
 func (*LocateReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LocateReply) GetKeyspaceId() uint32 {
@@ -6117,7 +6213,7 @@ type RangeLocation struct {
 
 func (x *RangeLocation) Reset() {
 	*x = RangeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6129,7 +6225,7 @@ func (x *RangeLocation) String() string {
 func (*RangeLocation) ProtoMessage() {}
 
 func (x *RangeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6142,7 +6238,7 @@ func (x *RangeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLocation.ProtoReflect.Descriptor instead.
 func (*RangeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RangeLocation) GetRangeId() uint64 {
@@ -6207,7 +6303,7 @@ type NodeLocation struct {
 
 func (x *NodeLocation) Reset() {
 	*x = NodeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6219,7 +6315,7 @@ func (x *NodeLocation) String() string {
 func (*NodeLocation) ProtoMessage() {}
 
 func (x *NodeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6232,7 +6328,7 @@ func (x *NodeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLocation.ProtoReflect.Descriptor instead.
 func (*NodeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{73}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *NodeLocation) GetNode() uint32 {
@@ -6277,7 +6373,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xd6\x0f\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xfe\x0f\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6306,7 +6402,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\n" +
 	"slot_reset\x18& \x01(\bR\tslotReset\x12\x14\n" +
 	"\x05relay\x18- \x01(\bR\x05relay\x12 \n" +
-	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12$\n" +
+	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
+	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12$\n" +
 	"\x03get\x18\x10 \x01(\v2\x10.latitude.v1.GetH\x00R\x03get\x12$\n" +
 	"\x03put\x18\x11 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
 	"\x06delete\x18\x12 \x01(\v2\x13.latitude.v1.DeleteH\x00R\x06delete\x12D\n" +
@@ -6339,7 +6436,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06commit\x188 \x01(\v2\x13.latitude.v1.CommitH\x00R\x06commitB\v\n" +
 	"\toperationB\x13\n" +
 	"\x11_max_staleness_msB\t\n" +
-	"\a_ttl_ms\"\x1e\n" +
+	"\a_ttl_msB\t\n" +
+	"\a_moment\"\x1e\n" +
 	"\x04Join\x12\x16\n" +
 	"\x06tokens\x18\x01 \x03(\fR\x06tokens\"\x17\n" +
 	"\x03Get\x12\x10\n" +
@@ -6501,12 +6599,13 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\"0\n" +
 	"\x06Unlock\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\xe7\x06\n" +
+	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\x99\a\n" +
 	"\x05Reply\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x06R\x05clock\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\fR\x05token\x12.\n" +
-	"\areceipt\x18\x04 \x01(\v2\x14.latitude.v1.ReceiptR\areceipt\x12*\n" +
+	"\areceipt\x18\x04 \x01(\v2\x14.latitude.v1.ReceiptR\areceipt\x120\n" +
+	"\x06moment\x18\x05 \x01(\v2\x18.latitude.v1.MomentReplyR\x06moment\x12*\n" +
 	"\x03get\x18\x10 \x01(\v2\x16.latitude.v1.GetResultH\x00R\x03get\x120\n" +
 	"\x05write\x18\x11 \x01(\v2\x18.latitude.v1.WriteResultH\x00R\x05write\x12J\n" +
 	"\x0fcompare_and_set\x18\x12 \x01(\v2 .latitude.v1.CompareAndSetResultH\x00R\rcompareAndSet\x12-\n" +
@@ -6522,7 +6621,11 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\bget_part\x18\x1b \x01(\v2\x1a.latitude.v1.GetPartResultH\x00R\agetPart\x123\n" +
 	"\x06commit\x18\x1c \x01(\v2\x19.latitude.v1.CommitResultH\x00R\x06commit\x12*\n" +
 	"\x05error\x18\x1f \x01(\v2\x12.latitude.v1.ErrorH\x00R\x05errorB\b\n" +
-	"\x06result\"\f\n" +
+	"\x06result\"X\n" +
+	"\vMomentReply\x12\x16\n" +
+	"\x06moment\x18\x01 \x01(\fR\x06moment\x12\x1b\n" +
+	"\trun_again\x18\x02 \x01(\bR\brunAgain\x12\x14\n" +
+	"\x05exact\x18\x03 \x01(\bR\x05exact\"\f\n" +
 	"\n" +
 	"JoinResult\"%\n" +
 	"\vTouchResult\x12\x16\n" +
@@ -6767,7 +6870,7 @@ func file_latitude_v1_latitude_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_latitude_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_latitude_v1_latitude_proto_goTypes = []any{
 	(EventKind)(0),              // 0: latitude.v1.EventKind
 	(*TakeRequest)(nil),         // 1: latitude.v1.TakeRequest
@@ -6805,59 +6908,60 @@ var file_latitude_v1_latitude_proto_goTypes = []any{
 	(*RenewLock)(nil),           // 33: latitude.v1.RenewLock
 	(*Unlock)(nil),              // 34: latitude.v1.Unlock
 	(*Reply)(nil),               // 35: latitude.v1.Reply
-	(*JoinResult)(nil),          // 36: latitude.v1.JoinResult
-	(*TouchResult)(nil),         // 37: latitude.v1.TouchResult
-	(*EditResult)(nil),          // 38: latitude.v1.EditResult
-	(*GetPartResult)(nil),       // 39: latitude.v1.GetPartResult
-	(*GetResult)(nil),           // 40: latitude.v1.GetResult
-	(*Expiry)(nil),              // 41: latitude.v1.Expiry
-	(*GetManyResult)(nil),       // 42: latitude.v1.GetManyResult
-	(*TransactResult)(nil),      // 43: latitude.v1.TransactResult
-	(*CommitResult)(nil),        // 44: latitude.v1.CommitResult
-	(*LockResult)(nil),          // 45: latitude.v1.LockResult
-	(*TypedValue)(nil),          // 46: latitude.v1.TypedValue
-	(*Elements)(nil),            // 47: latitude.v1.Elements
-	(*Fields)(nil),              // 48: latitude.v1.Fields
-	(*Field)(nil),               // 49: latitude.v1.Field
-	(*Siblings)(nil),            // 50: latitude.v1.Siblings
-	(*Sibling)(nil),             // 51: latitude.v1.Sibling
-	(*WriteResult)(nil),         // 52: latitude.v1.WriteResult
-	(*CounterAddResult)(nil),    // 53: latitude.v1.CounterAddResult
-	(*CompareAndSetResult)(nil), // 54: latitude.v1.CompareAndSetResult
-	(*ScanResult)(nil),          // 55: latitude.v1.ScanResult
-	(*Aggregate)(nil),           // 56: latitude.v1.Aggregate
-	(*Number)(nil),              // 57: latitude.v1.Number
-	(*Ranked)(nil),              // 58: latitude.v1.Ranked
-	(*Row)(nil),                 // 59: latitude.v1.Row
-	(*WatchRequest)(nil),        // 60: latitude.v1.WatchRequest
-	(*WatchFrame)(nil),          // 61: latitude.v1.WatchFrame
-	(*PassedTransaction)(nil),   // 62: latitude.v1.PassedTransaction
-	(*Span)(nil),                // 63: latitude.v1.Span
-	(*Event)(nil),               // 64: latitude.v1.Event
-	(*BatchRequest)(nil),        // 65: latitude.v1.BatchRequest
-	(*BatchReply)(nil),          // 66: latitude.v1.BatchReply
-	(*CommandFrame)(nil),        // 67: latitude.v1.CommandFrame
-	(*ReplyFrame)(nil),          // 68: latitude.v1.ReplyFrame
-	(*HelloRequest)(nil),        // 69: latitude.v1.HelloRequest
-	(*HelloReply)(nil),          // 70: latitude.v1.HelloReply
-	(*LocateRequest)(nil),       // 71: latitude.v1.LocateRequest
-	(*LocateReply)(nil),         // 72: latitude.v1.LocateReply
-	(*RangeLocation)(nil),       // 73: latitude.v1.RangeLocation
-	(*NodeLocation)(nil),        // 74: latitude.v1.NodeLocation
-	(*Rate)(nil),                // 75: latitude.v1.Rate
-	(Level)(0),                  // 76: latitude.v1.Level
-	(*OperationId)(nil),         // 77: latitude.v1.OperationId
-	(ReceiptDetail)(0),          // 78: latitude.v1.ReceiptDetail
-	(*Version)(nil),             // 79: latitude.v1.Version
-	(*Receipt)(nil),             // 80: latitude.v1.Receipt
-	(*Error)(nil),               // 81: latitude.v1.Error
+	(*MomentReply)(nil),         // 36: latitude.v1.MomentReply
+	(*JoinResult)(nil),          // 37: latitude.v1.JoinResult
+	(*TouchResult)(nil),         // 38: latitude.v1.TouchResult
+	(*EditResult)(nil),          // 39: latitude.v1.EditResult
+	(*GetPartResult)(nil),       // 40: latitude.v1.GetPartResult
+	(*GetResult)(nil),           // 41: latitude.v1.GetResult
+	(*Expiry)(nil),              // 42: latitude.v1.Expiry
+	(*GetManyResult)(nil),       // 43: latitude.v1.GetManyResult
+	(*TransactResult)(nil),      // 44: latitude.v1.TransactResult
+	(*CommitResult)(nil),        // 45: latitude.v1.CommitResult
+	(*LockResult)(nil),          // 46: latitude.v1.LockResult
+	(*TypedValue)(nil),          // 47: latitude.v1.TypedValue
+	(*Elements)(nil),            // 48: latitude.v1.Elements
+	(*Fields)(nil),              // 49: latitude.v1.Fields
+	(*Field)(nil),               // 50: latitude.v1.Field
+	(*Siblings)(nil),            // 51: latitude.v1.Siblings
+	(*Sibling)(nil),             // 52: latitude.v1.Sibling
+	(*WriteResult)(nil),         // 53: latitude.v1.WriteResult
+	(*CounterAddResult)(nil),    // 54: latitude.v1.CounterAddResult
+	(*CompareAndSetResult)(nil), // 55: latitude.v1.CompareAndSetResult
+	(*ScanResult)(nil),          // 56: latitude.v1.ScanResult
+	(*Aggregate)(nil),           // 57: latitude.v1.Aggregate
+	(*Number)(nil),              // 58: latitude.v1.Number
+	(*Ranked)(nil),              // 59: latitude.v1.Ranked
+	(*Row)(nil),                 // 60: latitude.v1.Row
+	(*WatchRequest)(nil),        // 61: latitude.v1.WatchRequest
+	(*WatchFrame)(nil),          // 62: latitude.v1.WatchFrame
+	(*PassedTransaction)(nil),   // 63: latitude.v1.PassedTransaction
+	(*Span)(nil),                // 64: latitude.v1.Span
+	(*Event)(nil),               // 65: latitude.v1.Event
+	(*BatchRequest)(nil),        // 66: latitude.v1.BatchRequest
+	(*BatchReply)(nil),          // 67: latitude.v1.BatchReply
+	(*CommandFrame)(nil),        // 68: latitude.v1.CommandFrame
+	(*ReplyFrame)(nil),          // 69: latitude.v1.ReplyFrame
+	(*HelloRequest)(nil),        // 70: latitude.v1.HelloRequest
+	(*HelloReply)(nil),          // 71: latitude.v1.HelloReply
+	(*LocateRequest)(nil),       // 72: latitude.v1.LocateRequest
+	(*LocateReply)(nil),         // 73: latitude.v1.LocateReply
+	(*RangeLocation)(nil),       // 74: latitude.v1.RangeLocation
+	(*NodeLocation)(nil),        // 75: latitude.v1.NodeLocation
+	(*Rate)(nil),                // 76: latitude.v1.Rate
+	(Level)(0),                  // 77: latitude.v1.Level
+	(*OperationId)(nil),         // 78: latitude.v1.OperationId
+	(ReceiptDetail)(0),          // 79: latitude.v1.ReceiptDetail
+	(*Version)(nil),             // 80: latitude.v1.Version
+	(*Receipt)(nil),             // 81: latitude.v1.Receipt
+	(*Error)(nil),               // 82: latitude.v1.Error
 }
 var file_latitude_v1_latitude_proto_depIdxs = []int32{
-	75,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
-	76,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
-	76,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
-	77,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
-	78,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
+	76,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
+	77,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
+	77,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
+	78,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
+	79,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
 	5,   // 5: latitude.v1.Command.get:type_name -> latitude.v1.Get
 	7,   // 6: latitude.v1.Command.put:type_name -> latitude.v1.Put
 	8,   // 7: latitude.v1.Command.delete:type_name -> latitude.v1.Delete
@@ -6883,13 +6987,13 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	23,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
 	24,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
 	29,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
-	79,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
+	80,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
 	10,  // 31: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
 	12,  // 32: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
-	49,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
+	50,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
 	26,  // 34: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
 	28,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
-	79,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
+	80,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
 	27,  // 37: latitude.v1.Condition.span:type_name -> latitude.v1.SpanMark
 	7,   // 38: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
 	8,   // 39: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
@@ -6906,85 +7010,86 @@ var file_latitude_v1_latitude_proto_depIdxs = []int32{
 	31,  // 50: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
 	26,  // 51: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
 	28,  // 52: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
-	80,  // 53: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
-	40,  // 54: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
-	52,  // 55: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
-	54,  // 56: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
-	55,  // 57: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
-	53,  // 58: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
-	42,  // 59: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
-	43,  // 60: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
-	45,  // 61: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
-	36,  // 62: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
-	37,  // 63: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
-	38,  // 64: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
-	39,  // 65: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
-	44,  // 66: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
-	81,  // 67: latitude.v1.Reply.error:type_name -> latitude.v1.Error
-	79,  // 68: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
-	46,  // 69: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
-	79,  // 70: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
-	41,  // 71: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
-	79,  // 72: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
-	46,  // 73: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
-	41,  // 74: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
-	40,  // 75: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
-	79,  // 76: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
-	79,  // 77: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
-	47,  // 78: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
-	48,  // 79: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
-	50,  // 80: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
-	49,  // 81: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
-	51,  // 82: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
-	79,  // 83: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
-	79,  // 84: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
-	79,  // 85: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
-	79,  // 86: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
-	59,  // 87: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
-	56,  // 88: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
-	27,  // 89: latitude.v1.ScanResult.marks:type_name -> latitude.v1.SpanMark
-	57,  // 90: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
-	57,  // 91: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
-	57,  // 92: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
-	58,  // 93: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
-	57,  // 94: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
-	79,  // 95: latitude.v1.Row.version:type_name -> latitude.v1.Version
-	46,  // 96: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
-	41,  // 97: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
-	76,  // 98: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
-	64,  // 99: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
-	63,  // 100: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
-	62,  // 101: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
-	0,   // 102: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
-	46,  // 103: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
-	79,  // 104: latitude.v1.Event.version:type_name -> latitude.v1.Version
-	41,  // 105: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
-	3,   // 106: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
-	35,  // 107: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
-	3,   // 108: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
-	35,  // 109: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
-	76,  // 110: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
-	73,  // 111: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
-	74,  // 112: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
-	3,   // 113: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
-	65,  // 114: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
-	67,  // 115: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
-	60,  // 116: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
-	69,  // 117: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
-	71,  // 118: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
-	1,   // 119: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
-	35,  // 120: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
-	66,  // 121: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
-	68,  // 122: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
-	61,  // 123: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
-	70,  // 124: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
-	72,  // 125: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
-	2,   // 126: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
-	120, // [120:127] is the sub-list for method output_type
-	113, // [113:120] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	81,  // 53: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
+	36,  // 54: latitude.v1.Reply.moment:type_name -> latitude.v1.MomentReply
+	41,  // 55: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
+	53,  // 56: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
+	55,  // 57: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
+	56,  // 58: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
+	54,  // 59: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
+	43,  // 60: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
+	44,  // 61: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
+	46,  // 62: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
+	37,  // 63: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
+	38,  // 64: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
+	39,  // 65: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
+	40,  // 66: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
+	45,  // 67: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
+	82,  // 68: latitude.v1.Reply.error:type_name -> latitude.v1.Error
+	80,  // 69: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
+	47,  // 70: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
+	80,  // 71: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
+	42,  // 72: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
+	80,  // 73: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
+	47,  // 74: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
+	42,  // 75: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
+	41,  // 76: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
+	80,  // 77: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
+	80,  // 78: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
+	48,  // 79: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
+	49,  // 80: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
+	51,  // 81: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
+	50,  // 82: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
+	52,  // 83: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
+	80,  // 84: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
+	80,  // 85: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
+	80,  // 86: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
+	80,  // 87: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
+	60,  // 88: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
+	57,  // 89: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
+	27,  // 90: latitude.v1.ScanResult.marks:type_name -> latitude.v1.SpanMark
+	58,  // 91: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
+	58,  // 92: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
+	58,  // 93: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
+	59,  // 94: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
+	58,  // 95: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
+	80,  // 96: latitude.v1.Row.version:type_name -> latitude.v1.Version
+	47,  // 97: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
+	42,  // 98: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
+	77,  // 99: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
+	65,  // 100: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
+	64,  // 101: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
+	63,  // 102: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
+	0,   // 103: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
+	47,  // 104: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
+	80,  // 105: latitude.v1.Event.version:type_name -> latitude.v1.Version
+	42,  // 106: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
+	3,   // 107: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
+	35,  // 108: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
+	3,   // 109: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
+	35,  // 110: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
+	77,  // 111: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
+	74,  // 112: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
+	75,  // 113: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
+	3,   // 114: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
+	66,  // 115: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
+	68,  // 116: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
+	61,  // 117: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
+	70,  // 118: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
+	72,  // 119: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
+	1,   // 120: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
+	35,  // 121: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
+	67,  // 122: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
+	69,  // 123: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
+	62,  // 124: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
+	71,  // 125: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
+	73,  // 126: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
+	2,   // 127: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
+	121, // [121:128] is the sub-list for method output_type
+	114, // [114:121] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_latitude_proto_init() }
@@ -7065,36 +7170,36 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Reply_Commit)(nil),
 		(*Reply_Error)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[39].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[43].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[40].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[44].OneofWrappers = []any{
 		(*CommitResult_FailedCondition)(nil),
 		(*CommitResult_FailedBound)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[45].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[46].OneofWrappers = []any{
 		(*TypedValue_Counter)(nil),
 		(*TypedValue_Set)(nil),
 		(*TypedValue_Map)(nil),
 		(*TypedValue_Flag)(nil),
 		(*TypedValue_Siblings)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[52].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[54].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[56].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[53].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[55].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[57].OneofWrappers = []any{
 		(*Number_Integer)(nil),
 		(*Number_Real)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[59].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[62].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[60].OneofWrappers = []any{}
 	file_latitude_v1_latitude_proto_msgTypes[63].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[70].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[72].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[64].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[71].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[73].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_latitude_proto_rawDesc), len(file_latitude_v1_latitude_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   74,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

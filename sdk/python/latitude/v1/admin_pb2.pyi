@@ -449,16 +449,18 @@ class HistoryRequest(_message.Message):
     def __init__(self, latencies: bool = ...) -> None: ...
 
 class HistorySample(_message.Message):
-    __slots__ = ["errors", "from_unix_ms", "latencies", "to_unix_ms"]
+    __slots__ = ["conflicts", "errors", "from_unix_ms", "latencies", "to_unix_ms"]
+    CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
     FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     LATENCIES_FIELD_NUMBER: _ClassVar[int]
     TO_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    conflicts: _containers.RepeatedCompositeFieldContainer[ErrorCount]
     errors: _containers.RepeatedCompositeFieldContainer[ErrorCount]
     from_unix_ms: int
     latencies: _containers.RepeatedCompositeFieldContainer[Latencies]
     to_unix_ms: int
-    def __init__(self, from_unix_ms: _Optional[int] = ..., to_unix_ms: _Optional[int] = ..., latencies: _Optional[_Iterable[_Union[Latencies, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[ErrorCount, _Mapping]]] = ...) -> None: ...
+    def __init__(self, from_unix_ms: _Optional[int] = ..., to_unix_ms: _Optional[int] = ..., latencies: _Optional[_Iterable[_Union[Latencies, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[ErrorCount, _Mapping]]] = ..., conflicts: _Optional[_Iterable[_Union[ErrorCount, _Mapping]]] = ...) -> None: ...
 
 class Home(_message.Message):
     __slots__ = ["prefix", "region", "survive"]

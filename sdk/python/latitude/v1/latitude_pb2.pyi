@@ -39,7 +39,7 @@ class BatchRequest(_message.Message):
     def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ["accept", "ack_replicas", "commit", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "traceparent", "transact", "ttl_ms", "unlock"]
+    __slots__ = ["accept", "ack_replicas", "commit", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "moment", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "traceparent", "transact", "ttl_ms", "unlock"]
     ACCEPT_FIELD_NUMBER: _ClassVar[int]
     ACK_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
@@ -62,6 +62,7 @@ class Command(_message.Message):
     MAP_PUT_FIELD_NUMBER: _ClassVar[int]
     MAP_REMOVE_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    MOMENT_FIELD_NUMBER: _ClassVar[int]
     NO_FORWARD_FIELD_NUMBER: _ClassVar[int]
     PERSIST_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -108,6 +109,7 @@ class Command(_message.Message):
     map_put: MapPut
     map_remove: MapRemove
     max_staleness_ms: int
+    moment: bytes
     no_forward: bool
     persist: Persist
     put: Put
@@ -132,7 +134,7 @@ class Command(_message.Message):
     transact: Transact
     ttl_ms: int
     unlock: Unlock
-    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., traceparent: _Optional[str] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., traceparent: _Optional[str] = ..., moment: _Optional[bytes] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
 
 class CommandFrame(_message.Message):
     __slots__ = ["commands", "report_progress"]
@@ -506,6 +508,16 @@ class MapRemove(_message.Message):
     key: bytes
     def __init__(self, key: _Optional[bytes] = ..., field: _Optional[bytes] = ...) -> None: ...
 
+class MomentReply(_message.Message):
+    __slots__ = ["exact", "moment", "run_again"]
+    EXACT_FIELD_NUMBER: _ClassVar[int]
+    MOMENT_FIELD_NUMBER: _ClassVar[int]
+    RUN_AGAIN_FIELD_NUMBER: _ClassVar[int]
+    exact: bool
+    moment: bytes
+    run_again: bool
+    def __init__(self, moment: _Optional[bytes] = ..., run_again: bool = ..., exact: bool = ...) -> None: ...
+
 class NodeLocation(_message.Message):
     __slots__ = ["address", "node", "region", "zone"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -615,7 +627,7 @@ class RenewLock(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class Reply(_message.Message):
-    __slots__ = ["clock", "commit", "compare_and_set", "counter_add", "edit", "error", "get", "get_many", "get_part", "join", "lock", "receipt", "scan", "tag", "token", "touch", "transact", "write"]
+    __slots__ = ["clock", "commit", "compare_and_set", "counter_add", "edit", "error", "get", "get_many", "get_part", "join", "lock", "moment", "receipt", "scan", "tag", "token", "touch", "transact", "write"]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     COMPARE_AND_SET_FIELD_NUMBER: _ClassVar[int]
@@ -627,6 +639,7 @@ class Reply(_message.Message):
     GET_PART_FIELD_NUMBER: _ClassVar[int]
     JOIN_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
+    MOMENT_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     SCAN_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
@@ -645,6 +658,7 @@ class Reply(_message.Message):
     get_part: GetPartResult
     join: JoinResult
     lock: LockResult
+    moment: MomentReply
     receipt: _types_pb2.Receipt
     scan: ScanResult
     tag: int
@@ -652,7 +666,7 @@ class Reply(_message.Message):
     touch: TouchResult
     transact: TransactResult
     write: WriteResult
-    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., commit: _Optional[_Union[CommitResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., moment: _Optional[_Union[MomentReply, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., commit: _Optional[_Union[CommitResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
 
 class ReplyFrame(_message.Message):
     __slots__ = ["frames_read", "last_part", "part", "replies"]
