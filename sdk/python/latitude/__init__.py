@@ -1,7 +1,7 @@
 """The client of the Latitude key-value database. `latitude.aio` has the same calls for asyncio."""
 
 from . import aio, ops, testing
-from ._blocking import Client, Guard, Observer, Transaction, Watch, connect
+from ._blocking import Client, Guard, Observer, Transaction, View, Watch, connect
 from ._keys import key, parse_key
 from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._options import Defaults, Options
@@ -35,6 +35,7 @@ __all__ = [
     "UnknownOutcomeError",
     "ValueType",
     "Version",
+    "View",
     "Watch",
     "Written",
     "aio",

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
-from ._transaction import Writes
+from ._transaction import Run, Writes
 from ._wait import ThreadWaiter, run
 from ._window import IN_FLIGHT_MAX
 from .ops import Seconds
-from .results import Event, Leader
+from .results import Event, Leader, Level
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -150,20 +150,32 @@ class Guard(_Handle):
         run(self._inner.__aexit__(failure))
 
 
-class Transaction(_Handle, Writes):
-    """One run of a transaction's function. Its writes are buffered."""
+class View(_Handle, Run):
+    """The reads of one run of a function, in `read` or in a transaction."""
 
-    _inner: aio.Transaction
+    _inner: aio.View
 
-    def __init__(self, inner: aio.Transaction) -> None:
+    def __init__(self, inner: aio.View) -> None:
         super().__init__(inner._buffer)
         self._inner = inner
 
-    get = _blocking(aio.Transaction.get)
-    counter = _blocking(aio.Transaction.counter)
-    get_many = _blocking(aio.Transaction.get_many)
-    get_json = _blocking(aio.Transaction.get_json)
-    scan = _blocking(aio.Transaction.scan)
+    get = _blocking(aio.View.get)
+    counter = _blocking(aio.View.counter)
+    get_many = _blocking(aio.View.get_many)
+    get_json = _blocking(aio.View.get_json)
+    scan = _blocking(aio.View.scan)
+
+
+class Transaction(View, Writes):
+    """One run of a transaction's function. Its writes are buffered."""
+
+
+async def _call_blocking(function: Callable[[U], T], argument: U) -> T:
+    result = function(argument)
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("an async function needs the client of `latitude.aio`")
+    return result
 
 
 class Client(_Handle):
@@ -218,21 +230,29 @@ class Client(_Handle):
     lock = _then(aio.Client.lock, Guard)
     try_lock = _then(aio.Client.try_lock, lambda guard: Guard(guard) if guard else None)
 
-    def transaction(self, function: Callable[[Transaction], T], *, timeout: Seconds | None = None) -> T:
+    def transaction(
+        self, function: Callable[[Transaction], T], *, timeout: Seconds | None = None, repeatable: bool = False
+    ) -> T:
         """Runs a function as one strictly serializable transaction, and returns its result.
 
         The function runs again if another client changes a key that it has read, so it must have no other effects. It
         never runs again after an unknown outcome. If it raises, nothing is written.
+
+        `repeatable` declares a nested transaction safe to repeat, so that the enclosing function may run again.
         """
 
         async def call(inner: aio.Transaction) -> T:
-            result = function(Transaction(inner))
-            if inspect.iscoroutine(result):
-                result.close()
-                raise TypeError("an async function needs the client of `latitude.aio`")
-            return result
+            return await _call_blocking(function, Transaction(inner))
 
-        return run(self._inner.transaction(call, timeout=timeout))
+        return run(self._inner.transaction(call, timeout=timeout, repeatable=repeatable))
+
+    def read(self, function: Callable[[View], T], level: Level | None = None, *, timeout: Seconds | None = None) -> T:
+        """Runs a function whose reads all show one moment, and returns its result. Writers cause no conflict.
+
+        The level is strict or sequential. A node can make the function run again at a later moment, so it must have no
+        other effects.
+        """
+        return run(self._inner.read(lambda inner: _call_blocking(function, View(inner)), level, timeout=timeout))
 
     def keyspace(self, name: str, **options: Unpack[aio.Defaults]) -> "Client":
         """A handle to a keyspace in the same session. `options` become its defaults.

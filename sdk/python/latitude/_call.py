@@ -10,7 +10,16 @@ from ._retries import backoff
 from ._session import Session
 from ._wait import Waiter, Waiters, now
 from ._window import Attempt
-from .errors import BLOCKS_SESSION, LatitudeError, UnknownOutcomeError, gave_up, is_temporary, may_pass, unreachable
+from .errors import (
+    BLOCKS_SESSION,
+    LatitudeError,
+    UnknownOutcomeError,
+    gave_up,
+    is_temporary,
+    may_pass,
+    timed_out,
+    unreachable,
+)
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
@@ -18,6 +27,7 @@ from .v1 import types_pb2 as types
 # blocked session only at the timeout.
 _ONLY_CHOICE_SECONDS = 10.0
 # The timeout of an attempt that reads several ranges at one moment, which takes several round trips between regions.
+# A commit with a span gets it too, because the leader may have to walk over many deletions.
 _SNAPSHOT_SECONDS = 4.0
 # How long a client's own session may be blocked before it begins again.
 _BLOCKED_SECONDS_MAX = 30.0
@@ -173,7 +183,7 @@ class Call:
         """How long the node may work on an attempt. Ending it early helps only if there is another choice."""
         context = self._context
         usual = self._patience if context.is_urgent else max(self._patience, 4 * link.window.latency)
-        if _may_be_snapshot(self._command) and link.progress.is_reported and not self._command.accept:
+        if _may_take_long(self._command) and link.progress.is_reported and not self._command.accept:
             usual = max(usual, min(_SNAPSHOT_SECONDS, (self._deadline - now()) / 2))
         has_choice = len(context.nodes.url.seeds) > 1 or self._weaker or self._command.accept or context.session.blocked
         is_only_choice = link.progress.is_reported and not (has_choice or link.is_detour)
@@ -198,14 +208,20 @@ class Call:
             if outcome.reason == "CONFLICT" and outcome.outcome == types.OUTCOME_NOT_APPLIED:
                 # No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
                 self.close()
-                self._is_unknown, self._began, link = False, 0, None
-            if self._becomes_strict(outcome):
+                self._is_unknown, self._began, link, last = False, 0, None, None
+            # The errors of an earlier level, session or id do not describe the next attempts.
+            if self._becomes_strict(outcome) or self._resets_session(outcome) or self._falls_back(outcome):
+                last = None
+                continue
+            if link is not None and self._repairs_id(link, outcome):
+                self._is_away, last = self._is_away and link.failure is None, None
                 continue
             if last is None or _tells_more(outcome, last, is_short=now() >= self._deadline - 0.1):
                 last = outcome
-            if self._resets_session(outcome) or self._falls_back(outcome):
-                continue
-            if link is not None and (self._repairs_id(link, outcome) or self._leaves_full_node(link, outcome)):
+            if self._is_unknown and last.reason == "CONFLICT":
+                # A conflict advises a new id, which could apply the transaction twice.
+                last = timed_out("the commit has no result before the timeout")
+            if link is not None and self._leaves_full_node(link, outcome):
                 self._is_away = self._is_away and link.failure is None
                 continue
             if not is_temporary(outcome):
@@ -371,8 +387,12 @@ def _tells_more(later: types.Error, earlier: types.Error, *, is_short: bool) -> 
     return not is_short and not (earlier.reason in _NO_ROOM and later.reason in NODE_FAULTS + _OF_THE_REPLICA)
 
 
-def _may_be_snapshot(command: pb.Command) -> bool:
-    if (kind := command.WhichOneof("operation")) not in ("scan", "query"):
+def _may_take_long(command: pb.Command) -> bool:
+    if (kind := command.WhichOneof("operation")) == "commit":
+        return _feature_level(command) == _SPANS_LEVEL
+    if kind in ("get_many", "scan") and command.HasField("moment"):
+        return True
+    if kind not in ("scan", "query"):
         return False
     scan = command.scan if kind == "scan" else command.query.scan
     return scan.snapshot or (scan.full_page and command.level in (types.LEVEL_UNSPECIFIED, types.LEVEL_STRICT))

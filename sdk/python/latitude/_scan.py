@@ -4,7 +4,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 
 from ._span import Span
+from ._warn import warn
 from .errors import LatitudeError, invalid
+from .ops import Data
 from .results import Entry, Receipt
 from .v1 import latitude_pb2 as pb
 
@@ -39,6 +41,18 @@ class Scan:
         return replace(self, span=self.span.rest(page, reverse=self.reverse), limit=limit)
 
 
+def select(prefix: Data, start: Data, end: Data | None, limit: int | None = None) -> Span:
+    """The span of a scan, a count or an aggregate. It warns if the arguments allow no row."""
+    if limit is not None and limit < 0:
+        warn("a negative `limit` selects no key: omit it to read all keys")
+    span = Span.select(prefix, start, end)
+    if span.end == b"":
+        warn("an empty `end` selects no key: omit it to read to the last key")
+    elif span.end is not None and span.start > span.end:
+        warn("the bounds select no key: `start` must be below `end`, also in reverse, and both include the prefix")
+    return span
+
+
 async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[tuple[pb.Reply, bool]]:
     """Yields each page, and whether the whole scan is a snapshot. With `snapshot`, it fails unless that is so."""
     is_first, not_closed = True, False
@@ -51,7 +65,7 @@ async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[
         reply = await read(request)
         scan = scan.rest(reply.scan, len(reply.scan.rows))
         if snapshot and not reply.scan.snapshot:
-            raise _not_enabled("a snapshot")
+            raise not_enabled("a snapshot")
         if snapshot and not scan.is_done:
             raise LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
         # A node cannot know that a last page had others before it.
@@ -62,7 +76,7 @@ async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[
 
 
 async def marked(
-    read: ReadPage, scan: Scan, buffered: Mapping[bytes, pb.GetResult]
+    read: ReadPage, scan: Scan, buffered: Mapping[bytes, pb.GetResult], *, needs_marks: bool
 ) -> tuple[list[Entry], list[pb.SpanMark]]:
     """The rows that a transaction sees, and the marks that protect them. `buffered` has its writes in the span."""
     entries: list[Entry] = []
@@ -70,19 +84,20 @@ async def marked(
     if scan.is_done:
         return entries, marks
 
-    # Only rows that the transaction has not written count here, so the merged rows end within the part that was read.
+    # Rows that the transaction has deleted do not count, so the merged rows end within the part that was read.
+    deleted = {key for key, state in buffered.items() if not state.HasField("version")}
     unread, size = scan, 0
     while not unread.is_done:
-        request = unread.request(min((unread.limit or _PAGE_ROWS) + len(buffered), _PAGE_ROWS))
-        request.report_marks = True
+        request = unread.request(min((unread.limit or _PAGE_ROWS) + len(deleted), _PAGE_ROWS))
+        request.report_marks = needs_marks
         reply = await read(request)
         page, receipt = reply.scan, Receipt(reply.receipt)
-        if not page.marks:
-            raise _not_enabled("a scan in a transaction")
+        if needs_marks and not page.marks:
+            raise not_enabled("a scan in a transaction")
         if buffered and any(row.HasField("typed") for row in page.rows):
             raise invalid("the transaction scans a key after writing it, which only registers allow")
-        stored = [Entry(row.key, row, receipt) for row in page.rows if row.key not in buffered][: unread.limit]
-        entries += stored
+        stored = [Entry(row.key, row, receipt) for row in page.rows if row.key not in deleted][: unread.limit]
+        entries += [entry for entry in stored if entry.key not in buffered]
         marks += page.marks
         size += sum(len(entry.key) + len(entry.raw.value) + entry.raw.typed.ByteSize() for entry in stored)
         _check_size(len(entries), size)
@@ -108,9 +123,9 @@ def span_of(mark: pb.SpanMark) -> Span:
 
 def _check_size(rows: int, size: int) -> None:
     if rows > _ROWS_MAX or size > _BYTES_MAX:
-        limits = f"the limits in a transaction are {_ROWS_MAX} and {_BYTES_MAX}"
+        limits = f"the limits in a function are {_ROWS_MAX} and {_BYTES_MAX}"
         raise LatitudeError("BATCH_TOO_LARGE", f"the scan has read {rows} rows and {size} bytes, but {limits}")
 
 
-def _not_enabled(feature: str) -> LatitudeError:
+def not_enabled(feature: str) -> LatitudeError:
     return LatitudeError("NOT_ENABLED", f"a node is too old for {feature}: upgrade the cluster")

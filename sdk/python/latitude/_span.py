@@ -30,6 +30,9 @@ class Span:
         ends = [end for end in (self.end, other.end) if end is not None]
         return Span(max(self.start, other.start), min(ends, default=None))
 
+    def covers(self, other: "Span") -> bool:
+        return self.start <= other.start and (self.end is None or (other.end is not None and other.end <= self.end))
+
     def after(self, key: Data | None, *, reverse: bool) -> "Span":
         """The part that a scan reads after a key. Without a key, the whole span."""
         if key is None or not (bound := encode(key)):

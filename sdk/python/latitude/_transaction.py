@@ -2,9 +2,15 @@
 
 A transaction's function takes no locks. Each key and each span that it reads becomes a condition of the commit, and its
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
+
+After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of one
+log, so that run needs no commit. The function of `read` always runs at one moment, and never commits.
 """
 
+import bisect
 import contextlib
+import copy
+import functools
 import inspect
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -14,6 +20,7 @@ from typing import Any, Protocol, TypeVar
 
 from . import _options, _scan, ops
 from ._call import Call, Context
+from ._moment import Moment
 from ._options import Defaults
 from ._scan import Scan
 from ._span import Span
@@ -21,10 +28,11 @@ from ._wait import now
 from ._warn import warn
 from .errors import LatitudeError, UnknownOutcomeError, invalid
 from .ops import Data, Seconds, encode_each, milliseconds
-from .results import Entry, Receipt, Version, Written, written
+from .results import Entry, Level, Receipt, Version, Written, written
 from .v1 import latitude_pb2 as pb
 
 T = TypeVar("T")
+R = TypeVar("R", bound="Run")
 # A keyspace and a key.
 _Address = tuple[str, bytes]
 # The first and the longest pause before a function runs again.
@@ -78,6 +86,7 @@ class Sender:
     context: Context
     options: Defaults
     timeout: float
+    level: Level = "strict"
 
     def name_and_ttl(self, keyspace: Keyspace) -> tuple[str, Seconds | None]:
         if not hasattr(keyspace, "_name_and_ttl"):
@@ -88,19 +97,36 @@ class Sender:
         check_size(commit)
         if not (items := commit.conditions or commit.writes):
             raise invalid("the transaction is empty: add a condition or a write")
-        return written(await self.send(pb.Command(keyspace=items[0].keyspace, commit=commit)))
+        command = pb.Command(keyspace=items[0].keyspace, commit=commit)
+        return written(await self._call(command, now() + self.timeout).result())
 
-    async def send(self, command: pb.Command) -> pb.Reply:
+    async def read(self, deadline: float, reads: list[pb.Command], moment: bytes | None) -> list[pb.Reply]:
+        """Sends all reads before it waits for the first."""
+        calls = []
+        try:
+            for command in map(copy.copy, reads):
+                if moment is not None:
+                    command.moment = moment
+                calls.append(call := self._call(command, deadline))
+                await call.send()
+            return [await call.result() for call in calls]
+        finally:
+            for call in calls:
+                call.close()
+
+    def _call(self, command: pb.Command, deadline: float) -> Call:
         command.region = self.context.nodes.url.region
-        _options.apply(command, self.options, Defaults(level="strict", accept=(), ttl=None))
-        return await Call(self.context, command, now() + self.timeout).result()
+        _options.apply(command, self.options, Defaults(level=self.level, accept=(), ttl=None))
+        command.ClearField("max_staleness_ms")
+        return Call(self.context, command, deadline)
 
 
 class Buffer:
     """The reads and writes of one run of a function."""
 
-    def __init__(self, sender: Sender) -> None:
-        self.sender = sender
+    def __init__(self, sender: Sender, moment: Moment | None) -> None:
+        self.sender, self._moment = sender, moment
+        self._has_commit = not (moment and moment.is_required)
         self.is_open = True
         self.has_nested_writes = False
         # Whether a part of the function was still running when it returned.
@@ -108,28 +134,44 @@ class Buffer:
         # An item for each read in flight. Unlike a counter, a list needs no lock among threads.
         self._in_flight: list[None] = []
         self._reads: dict[_Address, Entry] = {}
-        self._marks: list[tuple[str, pb.SpanMark]] = []
+        # The rows that scans have returned with their values. The marks protect them.
+        self._scanned: dict[_Address, Entry] = {}
+        self._marks: list[tuple[str, Span, pb.SpanMark]] = []
         self._writes: dict[_Address, pb.TransactWrite] = {}
+        # The written keys of each keyspace, in order.
+        self._written: dict[str, list[bytes]] = {}
 
     async def read(self, name: str, keys: list[bytes]) -> list[Entry]:
+        """It reads scanned rows again, because they lack the time of their last change."""
         with self._reading():
-            unread = [key for key in keys if (name, key) not in self._reads]
-            for start in range(0, len(unread), _READ_KEYS_MAX):
-                chunk = unread[start : start + _READ_KEYS_MAX]
-                reply = await self._send(pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)))
-                for key, result in zip(chunk, reply.get_many.results, strict=True):
-                    # A concurrent read may have come first.
-                    self._reads.setdefault((name, key), Entry(key, result, Receipt(reply.receipt)))
-        return [self._entry((name, key)) for key in keys]
+            for together in _chunks([key for key in keys if (name, key) not in self._reads], _ITEMS_MAX):
+                chunks = _chunks(together, _READ_KEYS_MAX)
+                reads = [pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)) for chunk in chunks]
+                for chunk, reply in zip(chunks, await self._send(reads), strict=True):
+                    for key, result in zip(chunk, reply.get_many.results, strict=True):
+                        # A concurrent read may have come first.
+                        self._reads.setdefault((name, key), Entry(key, result, Receipt(reply.receipt)))
+        return [self._with_own_write(name, self._reads[name, key]) for key in keys]
+
+    async def read_value(self, name: str, key: bytes) -> Entry:
+        self._check_open()
+        if (name, key) in self._scanned and (name, key) not in self._reads:
+            return self._with_own_write(name, self._scanned[name, key])
+        return (await self.read(name, [key]))[0]
 
     async def scan(self, name: str, scan: Scan) -> list[Entry]:
-        def read(page: pb.Scan) -> Awaitable[pb.Reply]:
-            return self._send(pb.Command(keyspace=name, scan=page))
+        async def read(page: pb.Scan) -> pb.Reply:
+            return (await self._send([pb.Command(keyspace=name, scan=page)]))[0]
 
         with self._reading():
-            keys = [key for keyspace, key in list(self._writes) if keyspace == name and key in scan.span]
-            entries, marks = await _scan.marked(read, scan, {key: self._buffered((name, key)) for key in keys})
-            self._marks.extend([(name, mark) for mark in marks])
+            buffered = self._writes_in(name, scan)
+            entries, marks = await _scan.marked(read, scan, buffered, needs_marks=self._has_commit)
+            for mark in marks:
+                self._protect(name, mark)
+            for entry in entries:
+                if not scan.keys_only and entry.key not in buffered:
+                    # The caller may change its entry.
+                    self._scanned.setdefault((name, entry.key), Entry(entry.key, entry.raw, entry.receipt))
         return entries
 
     def write(self, name: str, write: pb.TransactWrite) -> None:
@@ -137,25 +179,41 @@ class Buffer:
         address = (name, getattr(write, write.WhichOneof("operation") or "").key)
         if address in self._writes and not (_replaces(write) and _replaces(self._writes[address])):
             raise invalid(f"the transaction writes {_shown(address)} twice: use one add or one edit")
-        self._writes[address] = write
+        is_new, self._writes[address] = address not in self._writes, write
+        if is_new:
+            bisect.insort(self._written.setdefault(name, []), address[1])
+
+    @property
+    def only_reads(self) -> bool:
+        return not self._writes
 
     @property
     def is_empty(self) -> bool:
-        return not (self._reads or self._marks or self._writes)
+        return not (self._reads or self._scanned or self._marks or self._writes)
 
     def close(self) -> None:
         self.is_open = False
         self._is_unfinished |= bool(self._in_flight)
 
-    async def commit(self) -> str | None:
-        """Applies the writes, or else names a key or a span that has changed since it was read."""
+    async def check_finished(self) -> None:
         # A task that the function has only created can show itself before the commit.
         await self.sender.context.sleep(0)
         if self._is_unfinished:
             raise invalid(_USED_LATE)
-        if not self._writes:
+
+    def check_repeatable(self, changed: str) -> None:
+        if self.has_nested_writes:
+            raise invalid(
+                f"{changed} has changed, and another run would repeat the writes of a nested transaction, which stay: "
+                "pass `tx` on instead of nesting, or nest with `repeatable=True` if repeating is safe"
+            )
+
+    async def commit(self, *, is_repeatable: bool) -> str | None:
+        """Applies the writes, or else names a key or a span that has changed since it was read."""
+        await self.check_finished()
+        if self.only_reads:
             return await self.validate()
-        self._announce_writes()
+        self._announce_writes(is_repeatable=is_repeatable)
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions(), writes=writes)
         result = await self.sender.commit(commit)
@@ -169,6 +227,8 @@ class Buffer:
 
     async def validate(self) -> str | None:
         """Names a key or a span that has changed since it was read. Without one, all reads agree with each other."""
+        if self.only_reads and self._moment and not self._moment.is_lost:
+            return None
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions())
         try:
             return _changed(commit, await self.sender.commit(commit)) if commit.conditions else None
@@ -176,20 +236,24 @@ class Buffer:
             # The request has no writes.
             raise LatitudeError(error.reason, error.message) from None
 
-    def _announce_writes(self) -> None:
+    def _announce_writes(self, *, is_repeatable: bool) -> None:
         """Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict."""
         for outer in _enclosing():
-            shared = list(filter(outer._has_read, self._writes))
+            shared = list(filter(outer._has_read, self._writes)) if outer._has_commit else []
             if shared and outer.sender.context.nodes.cluster_id == self.sender.context.nodes.cluster_id:
                 key = _shown(min(shared))
                 raise invalid(f"a nested transaction writes {key}, which the outer one has read: pass `tx` on instead")
         for outer in _enclosing():
-            warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
-            outer.has_nested_writes = True
+            # The later reads of a transaction must see these writes.
+            if outer._moment:
+                outer._moment.abandon()
+            if not is_repeatable:
+                warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
+                outer.has_nested_writes = True
 
     def _has_read(self, address: _Address) -> bool:
         name, key = address
-        spans = (_scan.span_of(mark) for keyspace, mark in self._marks if keyspace == name)
+        spans = (span for keyspace, span, _ in self._marks if keyspace == name)
         return address in self._reads or any(key in span for span in spans)
 
     def _key_conditions(self) -> list[pb.CommitCondition]:
@@ -197,15 +261,31 @@ class Buffer:
         return [pb.CommitCondition(keyspace=name, condition=ops.unchanged(entry)) for (name, _), entry in reads]
 
     def _span_conditions(self) -> list[pb.CommitCondition]:
-        """The earliest mark of a span also protects its later scans."""
-        conditions: dict[tuple[int, Span], pb.CommitCondition] = {}
-        for name, mark in sorted(self._marks, key=lambda named: named[1].mark):
-            condition = pb.CommitCondition(keyspace=name, condition=pb.Condition(span=mark))
-            conditions.setdefault((mark.keyspace_id, _scan.span_of(mark)), condition)
-        return list(conditions.values())
+        return [pb.CommitCondition(keyspace=name, condition=pb.Condition(span=mark)) for name, _, mark in self._marks]
 
-    def _entry(self, address: _Address) -> Entry:
-        entry = self._reads[address]
+    def _protect(self, name: str, mark: pb.SpanMark) -> None:
+        """Adds a condition, unless an earlier one implies it. So a repeated scan does not count against the limits."""
+        span = _scan.span_of(mark)
+        for _, known_span, known in self._marks:
+            if known_span.covers(span) and known.keyspace_id == mark.keyspace_id and known.mark <= mark.mark:
+                return
+        self._marks.append((name, span, mark))
+
+    def _writes_in(self, name: str, scan: Scan) -> dict[bytes, pb.GetResult]:
+        """The writes that can affect the result of a scan. Once puts fill its limit, further ones cannot."""
+        # Another thread may write meanwhile.
+        keys, span = self._written.get(name, []).copy(), scan.span
+        end = None if span.end is None else bisect.bisect_left(keys, span.end)
+        inside, buffered, puts = keys[bisect.bisect_left(keys, span.start) : end], {}, 0
+        for key in reversed(inside) if scan.reverse else inside:
+            if puts == scan.limit:
+                break
+            buffered[key] = self._buffered((name, key))
+            puts += buffered[key].HasField("version")
+        return buffered
+
+    def _with_own_write(self, name: str, entry: Entry) -> Entry:
+        address = (name, entry.key)
         if address not in self._writes:
             return entry
         return Entry(entry.key, self._buffered(address, is_typed=entry.raw.HasField("typed")), entry.receipt)
@@ -226,10 +306,11 @@ class Buffer:
         finally:
             self._in_flight.pop()
 
-    async def _send(self, read: pb.Command) -> pb.Reply:
-        reply = await self.sender.send(read)
+    async def _send(self, reads: list[pb.Command]) -> list[pb.Reply]:
+        send = functools.partial(self.sender.read, now() + self.sender.timeout)
+        replies = await (self._moment.read(send, reads) if self._moment else send(reads, None))
         self._check_open()
-        return reply
+        return replies
 
     def _check_open(self) -> None:
         if not self.is_open:
@@ -237,11 +318,15 @@ class Buffer:
             raise invalid(_USED_LATE)
 
 
-class Writes:
-    """The calls of a transaction that do not wait."""
+class Run:
+    """The argument of a function."""
 
     def __init__(self, buffer: Buffer) -> None:
         self._buffer = buffer
+
+
+class Writes(Run):
+    """The calls of a transaction that do not wait."""
 
     def put(self, keyspace: Keyspace, key: Data, value: Data, *, ttl: Seconds | None = None) -> None:
         """Writes a register. It replaces an earlier put or delete of the key in this transaction."""
@@ -274,8 +359,8 @@ class Writes:
         self._buffer.write(name, to_write(operation, ttl))
 
 
-class Transaction(Writes):
-    """One run of a transaction's function. Its writes are buffered."""
+class View(Run):
+    """The reads of one run of a function, in `read` or in a transaction."""
 
     async def get(self, keyspace: Keyspace, key: Data) -> bytes | None:
         """Reads a register, or returns the value that this transaction has written. None: the key does not exist."""
@@ -290,7 +375,7 @@ class Transaction(Writes):
         return (await self._get(keyspace, key, "counter")).counter
 
     async def get_many(self, keyspace: Keyspace, keys: Iterable[Data]) -> list[Entry]:
-        """Reads keys of any type, 128 in each request. Only a register can be read after it was written."""
+        """Reads keys of any type in parallel. Only a register can be read after it was written."""
         return await self._buffer.read(self._buffer.sender.name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
 
     async def scan(
@@ -307,52 +392,77 @@ class Transaction(Writes):
     ) -> list[Entry]:
         """Like `Client.scan`, with this transaction's puts and deletes of registers.
 
-        The function runs again if a key appears, changes or goes in the span, up to the last row within `limit`.
+        A transaction runs again if a key appears, changes or goes in the span, up to the last row within `limit`.
         """
-        span = Span.select(prefix, start, end).after(after, reverse=reverse)
+        span = _scan.select(prefix, start, end, limit).after(after, reverse=reverse)
         name, _ = self._buffer.sender.name_and_ttl(keyspace)
         return await self._buffer.scan(name, Scan(span, reverse, keys_only, limit))
 
     async def _get(self, keyspace: Keyspace, key: Data, wanted: str) -> Entry:
-        [entry] = await self.get_many(keyspace, [key])
+        entry = await self._buffer.read_value(self._buffer.sender.name_and_ttl(keyspace)[0], ops.encode(key))
         if (found := entry.raw.typed.WhichOneof("value") or "register") != wanted:
             raise LatitudeError("TYPE_MISMATCH", f"the keyspace's type is {found}, not {wanted}: use `get_many`")
         return entry
+
+
+class Transaction(View, Writes):
+    """One run of a transaction's function. Its writes are buffered."""
 
 
 # The runs whose functions have called the current code, from the outermost one.
 _running: ContextVar[tuple[Buffer, ...]] = ContextVar("latitude_transactions", default=())
 
 
-async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]]) -> T:
+async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]], *, is_repeatable: bool) -> T:
     deadline, pause = now() + sender.timeout, _PAUSE_MIN_SECONDS
+    moment: Moment | None = None
     while True:
-        buffer = Buffer(sender)
+        buffer = Buffer(sender, moment)
         try:
-            result = await _run_once(function, buffer)
+            result = await _run_once(function, Transaction(buffer))
         except Exception:
             if (changed := await buffer.validate()) is None:
                 raise
         else:
-            if (changed := await buffer.commit()) is None:
+            if (changed := await buffer.commit(is_repeatable=is_repeatable)) is None:
                 return result
-        if buffer.has_nested_writes:
-            raise invalid(
-                f"{changed} has changed, and another run would repeat the writes of a nested transaction, "
-                "which stay: pass `tx` on instead of nesting"
-            )
+        buffer.check_repeatable(changed)
         if now() + pause >= deadline:
             message = f"other writes changed a key during every run of the transaction, last {changed}"
-            raise LatitudeError("DEADLINE_EXCEEDED", message)
+            advice = ": use `read`, which has no conflicts" if buffer.only_reads else ""
+            raise LatitudeError("DEADLINE_EXCEEDED", message + advice)
         await sender.context.sleep(pause * random.uniform(0.5, 1))
         pause = min(2 * pause, _PAUSE_MAX_SECONDS)
+        # The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+        moment = Moment(sender.context.waiters, is_required=False) if buffer.only_reads and not moment else None
 
 
-async def _run_once(function: Callable[[Transaction], Awaitable[T]], buffer: Buffer) -> T:
-    enclosing = _enclosing()
+async def read(sender: Sender, function: Callable[[View], Awaitable[T]]) -> T:
+    deadline, opaque = now() + sender.timeout, b""
+    while True:
+        moment = Moment(sender.context.waiters, opaque, is_required=True)
+        buffer = Buffer(sender, moment)
+        try:
+            result = await _run_once(function, View(buffer))
+            await buffer.check_finished()
+            # The function may have caught the error of a discarded run.
+            if not moment.is_lost:
+                return result
+        except Exception:
+            if not moment.is_lost:
+                raise
+        buffer.check_repeatable("the moment")
+        if now() >= deadline:
+            message = "no run of the function could finish at one moment: make it shorter, or raise the timeout"
+            raise LatitudeError("DEADLINE_EXCEEDED", message)
+        opaque = moment.opaque
+
+
+async def _run_once(function: Callable[[R], Awaitable[T]], argument: R) -> T:
+    buffer, enclosing = argument._buffer, _enclosing()
     _running.set((*enclosing, buffer))
     try:
-        started = function(Transaction(buffer))
+        started = function(argument)
         if not inspect.isawaitable(started):
             _reject_suspended(started, buffer)
             raise TypeError("the client of `latitude.aio` needs an `async def` function: nothing was written")
@@ -379,10 +489,15 @@ def _reject_suspended(result: object, buffer: Buffer) -> None:
         frame, problem = result.cr_frame, "a coroutine, whose code has not run: add `await`"
     else:
         return
-    if buffer.is_empty or (frame and any(isinstance(value, Writes) for value in frame.f_locals.values())):
+    lacks_await = buffer.is_empty and inspect.iscoroutine(result)
+    if lacks_await or (frame and any(isinstance(value, Run) for value in frame.f_locals.values())):
         if inspect.iscoroutine(result):
             result.close()
         raise TypeError(f"the transaction's function returned {problem}")
+
+
+def _chunks(keys: list[bytes], size: int) -> list[list[bytes]]:
+    return [keys[start : start + size] for start in range(0, len(keys), size)]
 
 
 def _replaces(write: pb.TransactWrite) -> bool:

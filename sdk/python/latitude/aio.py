@@ -21,7 +21,7 @@ from ._options import Defaults, Options, check, check_defaults, listed
 from ._scan import Scan
 from ._session import Session
 from ._span import Span
-from ._transaction import Changes, Transaction
+from ._transaction import Changes, Transaction, View
 from ._wait import TaskWaiter, Waiters, now
 from ._warn import warn, warn_of_filter
 from ._watch import Watch
@@ -32,7 +32,7 @@ from .results import Aggregate, Entry, Level, Part, Receipt, Taken, Version, Wri
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
 
-__all__ = ["Client", "Defaults", "Guard", "Observer", "Options", "Transaction", "Watch", "connect"]
+__all__ = ["Client", "Defaults", "Guard", "Observer", "Options", "Transaction", "View", "Watch", "connect"]
 
 T = TypeVar("T")
 
@@ -189,7 +189,7 @@ class Client:
 
         Each page is a read of its own. With `snapshot`, all rows are those of one moment, or the scan fails.
         """
-        span, given = Span.select(prefix, start, end), check("scan", options, _options.READ)
+        span, given = _scan.select(prefix, start, end, limit), check("scan", options, _options.READ)
 
         def read(page: pb.Scan) -> Awaitable[pb.Reply]:
             command = pb.Command(query=pb.Query(scan=page, filter=listed(where))) if where else pb.Command(scan=page)
@@ -212,7 +212,7 @@ class Client:
     ) -> int:
         """The number of keys with a prefix, from `start` and before `end`, that match `where`."""
         given = check("count", options, (*_options.READ, "full_receipt"))
-        return (await self._reduce(Span.select(prefix, start, end), where, pb.Reduction(), given, snapshot)).count
+        return (await self._reduce(_scan.select(prefix, start, end), where, pb.Reduction(), given, snapshot)).count
 
     async def aggregate(
         self,
@@ -236,7 +236,7 @@ class Client:
             warn("`top_by` has no effect on `aggregate` without `top`")
         given = check("aggregate", options, (*_options.READ, "full_receipt"))
         reduce = pb.Reduction(sum=sum, min=min, max=max, top=top, top_by=top_by)
-        return await self._reduce(Span.select(prefix, start, end), where, reduce, given, snapshot)
+        return await self._reduce(_scan.select(prefix, start, end), where, reduce, given, snapshot)
 
     async def update(
         self,
@@ -413,14 +413,36 @@ class Client:
         return await sender.commit(_transaction.to_commit(sender, changes))
 
     async def transaction(
-        self, function: Callable[[Transaction], Awaitable[T]], *, timeout: Seconds | None = None
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        timeout: Seconds | None = None,
+        repeatable: bool = False,
     ) -> T:
         """Runs a function as one strictly serializable transaction, and returns its result.
 
         The function runs again if another client changes a key that it has read, so it must have no other effects. It
         never runs again after an unknown outcome. If it raises, nothing is written.
+
+        `repeatable` declares a nested transaction safe to repeat, so that the enclosing function may run again.
         """
-        return await _transaction.run(self._sender(timeout), function)
+        return await _transaction.run(self._sender(timeout), function, is_repeatable=repeatable)
+
+    async def read(
+        self, function: Callable[[View], Awaitable[T]], level: Level | None = None, *, timeout: Seconds | None = None
+    ) -> T:
+        """Runs a function whose reads all show one moment, and returns its result. Writers cause no conflict.
+
+        The level is strict or sequential. A node can make the function run again at a later moment, so it must have no
+        other effects.
+        """
+        if level not in (None, "strict", "sequential"):
+            raise invalid(f"`read` needs the level strict or sequential, not {level}")
+        sender = self._sender(timeout)
+        # A moment has no bound on its staleness, but a strict one meets every bound.
+        if (level or self._options.get("level")) == "sequential" and "max_staleness" not in self._options:
+            sender = dataclasses.replace(sender, level="sequential")
+        return await _transaction.read(sender, function)
 
     async def batch(
         self, operations: Iterable[ops.Operation], **options: Unpack[Defaults]

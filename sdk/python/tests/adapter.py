@@ -4,6 +4,7 @@ Usage: adapter.py blocking|asyncio [FAULT] URL
 """
 
 import asyncio
+import contextlib
 import inspect
 import json
 import os
@@ -94,7 +95,7 @@ def changes(keyspace: str, conditions: list[Any], writes: list[Any], ttl: float 
     return handle, [operation(*item) for item in conditions], [operation(*item) for item in writes]
 
 
-async def transaction(db: Any, steps: list[Any]) -> dict[str, Any]:
+async def transaction(db: Any, steps: list[Any], op: str = "transaction", **given: Any) -> dict[str, Any]:
     runs = 0
 
     async def function(tx: Any) -> list[Any]:
@@ -111,22 +112,29 @@ async def transaction(db: Any, steps: list[Any]) -> dict[str, Any]:
                 case ["scan", name, prefix, options]:
                     rows = await done(tx.scan(db.keyspace(name), prefix, **options))
                     found.append(b" ".join(row.key + b"=" + row.value for row in rows))
-                case ["nest", *args]:
-                    if isinstance(error := (await transaction(db, [["put", *args]]))["result"], Exception):
-                        raise error
+                case ["nest" | "nest_repeatable" as call, *args]:
+                    nested = await transaction(db, [["put", *args]], repeatable=call != "nest")
+                    if isinstance(nested["result"], Exception):
+                        raise nested["result"]
+                case ["try_get", name, key]:
+                    with contextlib.suppress(latitude.LatitudeError):
+                        await done(tx.get(db.keyspace(name), key))
+                case ["put_later", name, key, value] if runs > 1:
+                    tx.put(db.keyspace(name), key, value)
                 case ["add", name, key, amount]:
                     tx.add(db.keyspace(name), key, amount, least=0)
                 case ["append", name, key, suffix]:
                     old = await done(tx.get(db.keyspace(name), key))
                     tx.put(db.keyspace(name), key, (old or b"") + suffix.encode())
-                case ["interfere", name, key, value] if runs == 1:
+                case ["interfere" | "disturb" as call, name, key, value] if runs == 1 or call == "disturb":
                     await done(db.keyspace(name).put(key, value))
                 case ["throw"]:
                     raise latitude.LatitudeError("INTERNAL", "the function fails")
         return found
 
     try:
-        result = await done(db.transaction(function if mode == "asyncio" else lambda tx: _wait.run(function(tx))))
+        adapted = function if mode == "asyncio" else lambda tx: _wait.run(function(tx))
+        result = await done(getattr(db, op)(adapted, **given))
     except latitude.LatitudeError as error:
         result = error
     return {"runs": runs, "result": result}
@@ -179,8 +187,8 @@ async def perform(op, args=(), session=None, name=None, **options):
             args = [[operation(*item) for item in items] for items in args]
         case "commit":
             args = [[changes(*item) for item in args]]
-        case "transaction":
-            return await transaction(db, args)
+        case "transaction" | "read":
+            return await transaction(db, args, op, **options)
         case "watch" | "watch_key" | "observe":
             watches[name] = await done(getattr(db, op)(*args, **options))
             return None

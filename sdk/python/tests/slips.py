@@ -88,6 +88,34 @@ class Slips(unittest.IsolatedAsyncioTestCase):
                 await self.aio.transaction(function)
         keys = self.db.transaction(lambda tx: (entry.key for entry in tx.get_many(self.db, ["a"])))
         self.assertEqual(list(keys), [b"a"])
+        self.assertEqual(list(self.db.transaction(lambda tx: (entry.key for entry in tx.get_many(self.db, [])))), [])
+        self.assertRaises(TypeError, self.db.read, generator)
+
+    async def test_concurrent_reads_share_the_first_moment(self) -> None:
+        async def overwrite(view: aio.View, key: str, other: str) -> bytes | None:
+            value = await view.get(self.aio, key)
+            await self.aio.put(other, "v")
+            return value
+
+        values = await self.aio.read(lambda view: asyncio.gather(overwrite(view, "x", "y"), overwrite(view, "y", "x")))
+        self.assertEqual(list(values), [None, None])
+
+    def test_an_impossible_scan_warns(self) -> None:
+        def scan(**options: Any) -> list[latitude.Entry]:
+            return list(self.db.scan(**options))
+
+        def scan_in_transaction(**options: Any) -> list[latitude.Entry]:
+            return self.db.transaction(lambda tx: tx.scan(self.db, **options))
+
+        # As an error, a warning is given every time.
+        self.enterContext(warnings.catch_warnings(action="error", category=LatitudeWarning))
+        calls: list[Any] = [scan, scan_in_transaction, self.db.count, self.db.aggregate]
+        for call in calls:
+            for bounds in {"start": "9", "end": "1"}, {"end": ""}, {"prefix": "room/", "end": "9"}:
+                self.assertRaisesRegex(LatitudeWarning, "no key", call, **bounds)
+        for call in scan, scan_in_transaction:
+            self.assertRaisesRegex(LatitudeWarning, "negative", call, limit=-1)
+            self.assertEqual(call(limit=0) + call(prefix="a", after="b") + call(start="a", end="a"), [])
 
     def test_nested_writes_are_not_repeated(self) -> None:
         def nest(read: str, nested: str) -> None:
@@ -100,12 +128,20 @@ class Slips(unittest.IsolatedAsyncioTestCase):
 
         self.assertRaisesRegex(LatitudeError, "the outer one has read", nest, "never", "never")
         self.assertWarnsRegex(LatitudeWarning, "separately", nest, "cold", "log")
-        self.assertRaisesRegex(LatitudeError, "would repeat", nest, "hot", "log")
+        self.assertRaisesRegex(LatitudeError, "would repeat.*repeatable=True", nest, "hot", "log")
         self.assertEqual(self.db.get("log").value, b"xx")
 
     def test_a_lost_transaction_names_the_key(self) -> None:
-        with self.assertRaisesRegex(LatitudeError, "'hot' in keyspace"):
-            self.db.transaction(lambda tx: (tx.get_many(self.db, ["warm", "hot"]), self.db.put("hot", "v")), timeout=3)
+        self.db.ensure_keyspace("second")
+
+        def in_two_ranges(tx: latitude.View) -> None:
+            tx.get(self.db.keyspace("second"), "k")
+            tx.get_many(self.db, ["warm", "hot"])
+            self.db.put("hot", "v")
+
+        self.db.read(in_two_ranges)
+        with self.assertRaisesRegex(LatitudeError, "'hot' in keyspace.*use `read`"):
+            self.db.transaction(in_two_ranges, timeout=3)
 
     def test_another_placement_warns(self) -> None:
         place = {self.db.get("k").receipt.region: 1}
