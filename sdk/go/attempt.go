@@ -74,7 +74,7 @@ func (c *call) timeoutAt(l *link, now time.Time) time.Duration {
 		return max(c.patience, soleTimeout)
 	}
 	allowance := c.nodes.window.allowance(now)
-	if mayBeSnapshot(c.command) {
+	if mayTakeLong(c.command) {
 		allowance = max(allowance, snapshotTimeout)
 	}
 	timeout := min(allowance, c.deadline.Sub(now)/2)

@@ -110,20 +110,22 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 		if failure.Reason == "CONFLICT" && failure.Outcome == pb.Outcome_OUTCOME_NOT_APPLIED {
 			// No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
 			c.endID()
-			c.isUnknown, c.began = false, time.Now()
+			c.isUnknown, c.began, last = false, time.Now(), nil
 		}
 		// The last attempt is short, so an earlier one tells more.
 		if last == nil || time.Until(c.deadline) > 100*time.Millisecond && !explains(last, failure) {
 			last = failure
 		}
-		if c.resetsSession(failure) {
+		if c.isUnknown && last.Reason == "CONFLICT" {
+			// A conflict advises a new id, which could apply the transaction twice.
+			last = nil
+		}
+		if c.resetsSession(failure) || c.fallsBack(failure) || from != nil && c.repairsID(from, failure) {
+			// The errors of an earlier session, level or id do not describe the next attempts.
 			last = nil
 			continue
 		}
-		if c.fallsBack(failure) {
-			continue
-		}
-		if from != nil && (c.repairsID(from, failure) || c.leavesFullNode(from, failure)) {
+		if from != nil && c.leavesFullNode(from, failure) {
 			continue
 		}
 		if !isTemporary(failure) {

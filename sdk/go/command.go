@@ -32,7 +32,12 @@ func isConditional(command *pb.Command) bool {
 	return false
 }
 
-func mayBeSnapshot(command *pb.Command) bool {
+// mayTakeLong is true for a read of several ranges at one moment, and for a commit with a span, whose
+// leader may have to walk over many deletions.
+func mayTakeLong(command *pb.Command) bool {
+	if command.Moment != nil || featureLevelOf(command) == spanFeatureLevel {
+		return true
+	}
 	scan := cmp.Or(command.GetScan(), command.GetQuery().GetScan())
 	mayBeStrict := command.Level == pb.Level_LEVEL_UNSPECIFIED || command.Level == pb.Level_LEVEL_STRICT
 	return scan.GetSnapshot() || scan.GetFullPage() && mayBeStrict

@@ -32,16 +32,28 @@ func (tx *Tx) enter() (leave func()) {
 func (tx *Tx) announceWrites() error {
 	for outer := tx.outer; outer != nil; outer = outer.outer {
 		for target := range tx.written {
-			if outer.hasRead(target) && outer.client.nodes.sharesCluster(tx.client.nodes) {
+			if outer.hasCommit() && outer.hasRead(target) && outer.client.nodes.sharesCluster(tx.client.nodes) {
 				return invalid("a nested transaction writes %v, which the outer one has read: pass tx on instead", target)
 			}
 		}
 	}
 	for outer := tx.outer; outer != nil; outer = outer.outer {
-		warn("a nested transaction commits separately from the outer one: pass tx on instead")
-		outer.hasNestedWrites = true
+		// The later reads of a transaction must see these writes.
+		outer.moment.abandon()
+		if !tx.options.isRepeatable {
+			warn("a nested transaction commits separately from the outer one: pass tx on instead")
+			outer.hasNestedWrites = true
+		}
 	}
 	return nil
+}
+
+func (tx *Tx) checkRepeatable(changed string) error {
+	if !tx.hasNestedWrites {
+		return nil
+	}
+	return invalid("%v has changed, and another run would repeat the writes of a nested transaction, which stay: "+
+		"pass tx on instead of nesting, or nest with Repeatable() if repeating is safe", changed)
 }
 
 func (tx *Tx) hasRead(target address) bool {

@@ -46,6 +46,7 @@ const (
 	lockValueOption
 	lockKeyspaceOption
 	takeOptions
+	repeatableOption
 
 	callOptions = levelOption | timeoutOption | acceptOption | stalenessOption | ackOption | receiptOption | traceOption
 )
@@ -83,6 +84,7 @@ type options struct {
 	lockValue     []byte
 	lockKeyspace  string
 	burst, tokens uint64
+	isRepeatable  bool
 }
 
 // with returns a copy of o with more options, which must be of the allowed kinds.
@@ -306,6 +308,12 @@ func Initial() Option {
 // Resume continues a watch of the same keys from a position, unless that is empty.
 func Resume(position string) Option {
 	return option{"Resume", watchOptions, func(o *options) { o.position = position }, nil}
+}
+
+// Repeatable declares a nested [Client.Transaction] safe to repeat, so that the enclosing function
+// may run again.
+func Repeatable() Option {
+	return option{"Repeatable", repeatableOption, func(o *options) { o.isRepeatable = true }, nil}
 }
 
 // LockValue sets the value of a lock's key while it is held, such as the holder's address.

@@ -1,6 +1,7 @@
 package latitude
 
 import (
+	"cmp"
 	"context"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -35,12 +36,17 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...Option) ([]
 
 // getMany returns a reply with one result for each key.
 func (c *Client) getMany(ctx context.Context, keys []string, opts ...Option) (*pb.Reply, error) {
-	many := &pb.GetMany{Keys: toBytes(keys)}
-	reply, err := c.run(ctx, Op{opts: opts, takes: unusedTTL, build: func(*options) *pb.Command {
-		return &pb.Command{Operation: &pb.Command_GetMany{GetMany: many}}
-	}})
-	if count := len(reply.GetGetMany().GetResults()); err == nil && count != len(keys) {
-		return nil, newError("INTERNAL", "the node returned %d results for %d keys", count, len(keys))
+	reply, err := c.run(ctx, Op{opts: opts, takes: unusedTTL, build: func(*options) *pb.Command { return getManyCommand(keys) }})
+	return reply, cmp.Or(err, checkResults(reply, keys))
+}
+
+func getManyCommand(keys []string) *pb.Command {
+	return &pb.Command{Operation: &pb.Command_GetMany{GetMany: &pb.GetMany{Keys: toBytes(keys)}}}
+}
+
+func checkResults(reply *pb.Reply, keys []string) error {
+	if count := len(reply.GetGetMany().GetResults()); count != len(keys) {
+		return newError("INTERNAL", "the node returned %d results for %d keys", count, len(keys))
 	}
-	return reply, err
+	return nil
 }

@@ -50,11 +50,20 @@ type cursor struct {
 	notClosed bool
 }
 
+// cursor warns if the options allow no row.
 func (o *options) cursor(prefix string) cursor {
 	start, end := o.span(prefix)
 	unread := cursor{keySpan: keySpan{start, end}.after(o.after, o.reverse), reverse: o.reverse, keysOnly: o.keysOnly, limit: math.MaxInt}
 	if o.limit != nil {
 		unread.limit = *o.limit
+	}
+	switch {
+	case unread.limit < 0:
+		warn("a negative Limit selects no key: omit it to read all keys")
+	case end != nil && len(end) == 0:
+		warn("an empty End selects no key: omit it to read to the last key")
+	case end != nil && string(start) > string(end):
+		warn("the bounds select no key: Start must be below End, also in reverse, and both include the prefix")
 	}
 	return unread
 }

@@ -17,6 +17,10 @@ func (s keySpan) contains(key string) bool {
 	return string(s.start) <= key && (s.end == nil || key < string(s.end))
 }
 
+func (s keySpan) covers(other keySpan) bool {
+	return bytes.Compare(s.start, other.start) <= 0 && (s.end == nil || other.end != nil && bytes.Compare(other.end, s.end) <= 0)
+}
+
 func (s keySpan) intersect(other keySpan) keySpan {
 	if bytes.Compare(s.start, other.start) < 0 {
 		s.start = other.start

@@ -39,6 +39,8 @@ const (
 type Tx struct {
 	client  *Client
 	options *options
+	// It is nil if the run makes ordinary reads.
+	moment *moment
 	// Only the goroutine of the function uses these two.
 	outer           *Tx
 	hasNestedWrites bool
@@ -48,7 +50,9 @@ type Tx struct {
 	conditions []*pb.CommitCondition
 	writes     []*pb.CommitWrite
 	// The index of each key's write.
-	written       map[address]int
+	written map[address]int
+	// The written keys of each keyspace, in order.
+	sorted        map[string][]string
 	readsInFlight int
 	// Whether the function has returned.
 	isClosed bool
@@ -68,16 +72,21 @@ func (a address) String() string { return fmt.Sprintf("%q in keyspace %q", a.key
 // outcome.
 //
 // A transaction inside the function commits separately, and cannot write a key that the function
-// has read. After its writes, a conflict is an error instead of another run.
+// has read. After its writes, a conflict is an error instead of another run, unless it is
+// [Repeatable].
+//
+// For a function that never writes, use [Client.Read].
 func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts ...Option) error {
-	o, err := c.options(opts, commitOptions)
+	o, err := c.options(opts, commitOptions|repeatableOption)
 	if err != nil {
 		return err
 	}
+	o.level = pb.Level_LEVEL_STRICT
+	var next *moment
 	// Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := rerunPauseFirst; ; pause = min(2*pause, rerunPauseMax) {
-		tx := &Tx{client: c, options: o, reads: map[address]*pb.GetResult{}, written: map[address]int{}}
+		tx := c.newTx(o, next)
 		failure := tx.run(function)
 		// A goroutine that the function has only started can show itself before the commit.
 		runtime.Gosched()
@@ -85,16 +94,29 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 		if changed == "" {
 			return err
 		}
-		if tx.hasNestedWrites {
-			return invalid("%v has changed, and another run would repeat the writes of a nested transaction, which stay: "+
-				"pass tx on instead of nesting", changed)
+		if err := tx.checkRepeatable(changed); err != nil {
+			return err
 		}
 		if time.Until(deadline) <= pause || !sleep(ctx, pause/2+rand.N(pause/2)) {
 			message := "other writes changed a key during every run of the transaction, last " + changed
+			if len(tx.writes) == 0 {
+				message += ": use Read, which has no conflicts"
+			}
 			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", message))
+		}
+		// The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+		if next = nil; len(tx.writes) == 0 && tx.moment == nil {
+			next = newMoment(false, nil)
 		}
 	}
 }
+
+func (c *Client) newTx(o *options, m *moment) *Tx {
+	return &Tx{client: c, options: o, moment: m, reads: map[address]*pb.GetResult{}, written: map[address]int{}, sorted: map[string][]string{}}
+}
+
+// hasCommit is false inside a [View].
+func (tx *Tx) hasCommit() bool { return tx.moment == nil || !tx.moment.isRequired }
 
 func (tx *Tx) run(function func(*Tx) error) error {
 	defer tx.enter()()
@@ -148,7 +170,7 @@ func (tx *Tx) Counter(ctx context.Context, keyspace *Client, key string) (int64,
 	return 0, newError("TYPE_MISMATCH", "the keyspace has no counters: use Get or GetMany")
 }
 
-// GetMany reads keys of any type, 128 in each request. Only a register can be read after this
+// GetMany reads keys of any type in parallel. Only a register can be read after this
 // transaction has written it.
 func (tx *Tx) GetMany(ctx context.Context, keyspace *Client, keys []string) ([]State, error) {
 	results, err := tx.read(ctx, keyspace, keys)
@@ -195,6 +217,8 @@ func (tx *Tx) buffer(keyspace *Client, op Op) error {
 	case !isWritten:
 		tx.written[target] = len(tx.writes)
 		tx.writes = append(tx.writes, write)
+		place, _ := slices.BinarySearch(tx.sorted[target.keyspace], target.key)
+		tx.sorted[target.keyspace] = slices.Insert(tx.sorted[target.keyspace], place, target.key)
 	case registerAfter(write) != nil && registerAfter(tx.writes[index]) != nil:
 		tx.writes[index] = write
 	default:
@@ -212,11 +236,7 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 	if err := tx.countReads(1); err != nil {
 		return nil, err
 	}
-	for chunk := range slices.Chunk(keys, readKeysMax) {
-		if err = tx.fetch(ctx, name, chunk); err != nil {
-			break
-		}
-	}
+	err = tx.fetchAll(ctx, name, keys)
 	if err := cmp.Or(err, tx.countReads(-1)); err != nil {
 		return nil, err
 	}
@@ -236,29 +256,48 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 	return results, nil
 }
 
-// reader returns the handle for the transaction's reads in a keyspace.
-func (tx *Tx) reader(name string) *Client {
-	return tx.client.Keyspace(name, Strict, Accept(), Timeout(tx.options.timeout))
+// send makes a read of this run in a keyspace.
+func (tx *Tx) send(ctx context.Context, name string, read *pb.Command) (*pb.Reply, error) {
+	o, deadline := tx.options, deadlineOf(ctx, tx.options.timeout)
+	return tx.moment.read(ctx, func(opaque []byte) (*pb.Reply, error) {
+		return tx.client.execute(ctx, &pb.Command{
+			Keyspace: name, Region: tx.client.nodes.target.region, Level: o.level, Receipt: o.receipt,
+			Traceparent: o.traceparent, Moment: opaque, Operation: read.Operation,
+		}, deadline)
+	})
 }
 
-// fetch reads the keys that the transaction has not read yet.
-func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
-	isRead := func(key string) bool { return tx.reads[address{name, key}] != nil }
+// fetchAll reads in parallel the keys that no earlier read or scan has returned.
+func (tx *Tx) fetchAll(ctx context.Context, name string, keys []string) error {
 	tx.mu.Lock()
-	unread := slices.DeleteFunc(slices.Clone(keys), isRead)
+	unread := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return tx.reads[address{name, key}] != nil })
 	tx.mu.Unlock()
-	if len(unread) == 0 {
-		return nil
+	for together := range slices.Chunk(unread, itemsMax) {
+		chunks := slices.Collect(slices.Chunk(together, readKeysMax))
+		failures := make([]error, len(chunks))
+		var others sync.WaitGroup
+		for i := 1; i < len(chunks); i++ {
+			others.Go(func() { failures[i] = tx.fetch(ctx, name, chunks[i]) })
+		}
+		failures[0] = tx.fetch(ctx, name, chunks[0])
+		others.Wait()
+		if err := cmp.Or(failures...); err != nil {
+			return err
+		}
 	}
-	reply, err := tx.reader(name).getMany(ctx, unread)
-	if err != nil {
+	return nil
+}
+
+func (tx *Tx) fetch(ctx context.Context, name string, keys []string) error {
+	reply, err := tx.send(ctx, name, getManyCommand(keys))
+	if err = cmp.Or(err, checkResults(reply, keys)); err != nil {
 		return err
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	for i, result := range reply.GetGetMany().Results {
 		// A concurrent read may have come first.
-		if key := unread[i]; !isRead(key) && !tx.isClosed {
+		if key := keys[i]; tx.reads[address{name, key}] == nil && !tx.isClosed {
 			tx.reads[address{name, key}] = result
 			unchanged := &pb.Condition{Key: []byte(key), Expected: &pb.Condition_Changed{Changed: result.Changed}}
 			tx.conditions = append(tx.conditions, &pb.CommitCondition{Keyspace: name, Condition: unchanged})
@@ -289,7 +328,8 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		counter := addressOf(tx.writes[result.FailedBound])
 		failure = newError(ErrOutOfBounds, "the add would take %v out of bounds: nothing was written", counter)
 	}
-	if len(tx.conditions) == 0 {
+	// Exact replies show one position of one log, so they need no check.
+	if _, isLost := tx.moment.state(); len(tx.conditions) == 0 || len(tx.writes) == 0 && !isLost {
 		return "", failure
 	}
 	// A result or a failure counts only if the reads that led to it agree.

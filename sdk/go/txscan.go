@@ -1,7 +1,6 @@
 package latitude
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -24,39 +23,60 @@ func (tx *Tx) Scan(ctx context.Context, keyspace *Client, prefix string, opts ..
 		return nil, err
 	}
 	scan := o.cursor(prefix)
-	buffered, err := tx.bufferedIn(name, scan.keySpan)
+	buffered, err := tx.bufferedIn(name, scan)
 	if err != nil {
 		return nil, err
 	}
 	if err := tx.countReads(1); err != nil {
 		return nil, err
 	}
-	entries, marks, err := tx.reader(name).scanMarked(ctx, scan, buffered)
-	tx.protect(name, marks)
+	entries, err := tx.scanMerged(ctx, name, scan, buffered)
 	if err = cmp.Or(err, tx.countReads(-1)); err != nil {
 		return nil, err
 	}
 	return entries, nil
 }
 
-// bufferedIn returns copies of the registers that the transaction has written in a span.
-func (tx *Tx) bufferedIn(name string, span keySpan) (map[string]*pb.GetResult, error) {
+// bufferedIn returns copies of the written registers that can affect the result of a scan. Once puts
+// fill its limit, further writes cannot.
+func (tx *Tx) bufferedIn(name string, scan cursor) (map[string]*pb.GetResult, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	buffered := map[string]*pb.GetResult{}
-	for target, index := range tx.written {
-		if target.keyspace == name && span.contains(target.key) {
-			state := registerAfter(tx.writes[index])
-			if state == nil {
-				return nil, invalid(readAfterWrite, target)
-			}
-			buffered[target.key] = proto.CloneOf(state)
+	buffered, puts, keys := map[string]*pb.GetResult{}, 0, slices.All(tx.sorted[name])
+	if scan.reverse {
+		keys = slices.Backward(tx.sorted[name])
+	}
+	for _, key := range keys {
+		if puts >= scan.limit {
+			break
+		}
+		if !scan.contains(key) {
+			continue
+		}
+		state := registerAfter(tx.writes[tx.written[address{name, key}]])
+		if state == nil {
+			return nil, invalid(readAfterWrite, address{name, key})
+		}
+		if buffered[key] = proto.CloneOf(state); state.Version != nil {
+			puts++
 		}
 	}
 	return buffered, nil
 }
 
-// protect adds conditions on spans. The earliest mark of a span also protects its later scans.
+// remember keeps copies of the stored rows among the entries for later reads. The conditions on the
+// spans protect them.
+func (tx *Tx) remember(name string, entries []Entry, rows map[string]*pb.Row) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	for _, entry := range entries {
+		if row, target := rows[entry.Key], (address{name, entry.Key}); row != nil && tx.reads[target] == nil {
+			tx.reads[target] = proto.CloneOf(&pb.GetResult{Value: row.Value, Version: row.Version, Typed: row.Typed, Expiry: row.Expiry})
+		}
+	}
+}
+
+// protect adds conditions on spans. An earlier mark also protects the later scans within its span.
 func (tx *Tx) protect(name string, marks []*pb.SpanMark) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -64,7 +84,7 @@ func (tx *Tx) protect(name string, marks []*pb.SpanMark) {
 		isProtected := slices.ContainsFunc(tx.conditions, func(condition *pb.CommitCondition) bool {
 			known := condition.Condition.GetSpan()
 			return known != nil && known.KeyspaceId == mark.KeyspaceId && known.Mark <= mark.Mark &&
-				bytes.Equal(known.Start, mark.Start) && bytes.Equal(known.End, mark.End)
+				spanOf(known).covers(spanOf(mark))
 		})
 		if !isProtected {
 			unchanged := &pb.Condition{Expected: &pb.Condition_Span{Span: mark}}
@@ -73,40 +93,53 @@ func (tx *Tx) protect(name string, marks []*pb.SpanMark) {
 	}
 }
 
-// scanMarked returns the rows that a transaction sees, and the marks that protect them.
-func (c *Client) scanMarked(ctx context.Context, scan cursor, buffered map[string]*pb.GetResult) (entries []Entry, marks []*pb.SpanMark, err error) {
+// scanMerged returns the rows that the function sees, and protects them.
+func (tx *Tx) scanMerged(ctx context.Context, name string, scan cursor, buffered map[string]*pb.GetResult) (entries []Entry, err error) {
 	if scan.isDone() {
-		return nil, nil, nil
+		return nil, nil
+	}
+	deletes := 0
+	for _, state := range buffered {
+		if state.Version == nil {
+			deletes++
+		}
 	}
 
-	// Only rows that the transaction has not written count here, so the merged rows end within the
-	// part that was read.
+	// Rows that the transaction has deleted do not count, so the merged rows end within the part that
+	// was read.
 	var reply *pb.Reply
+	var marks []*pb.SpanMark
+	rows := map[string]*pb.Row{}
 	for unread, size := scan, 0; !unread.isDone(); {
-		request := unread.request(min(unread.limit, scanPageRows-len(buffered)) + len(buffered))
-		request.ReportMarks = true
-		if reply, err = c.readPage(ctx, request); err != nil {
-			return nil, nil, err
+		request := unread.request(min(unread.limit, scanPageRows-deletes) + deletes)
+		request.ReportMarks = tx.hasCommit()
+		if reply, err = tx.send(ctx, name, scanCommand(request)); err != nil {
+			return nil, err
 		}
-		page, earlier := reply.GetScan(), len(entries)
-		if len(page.GetMarks()) == 0 {
-			return nil, nil, notEnabled("a scan in a transaction")
+		page, counted := reply.GetScan(), 0
+		if request.ReportMarks && len(page.GetMarks()) == 0 {
+			return nil, notEnabled("a scan in a transaction")
 		}
-		for _, row := range page.Rows {
+		for _, row := range page.GetRows() {
 			if row.Typed != nil && len(buffered) > 0 {
-				return nil, nil, invalid("the transaction scans a key after writing it, which only registers allow")
+				return nil, invalid("the transaction scans a key after writing it, which only registers allow")
 			}
-			if buffered[string(row.Key)] == nil && len(entries) < scan.limit {
-				entries = append(entries, entryOf(string(row.Key), row, reply))
+			key := string(row.Key)
+			own := buffered[key]
+			if counted == unread.limit || own != nil && own.Version == nil {
+				continue
+			}
+			if counted++; own == nil {
+				entries, rows[key] = append(entries, entryOf(key, row, reply)), row
 				size += len(row.Key) + len(row.Value) + proto.Size(row.Typed)
 			}
 		}
-		marks = append(marks, page.Marks...)
+		marks = append(marks, page.GetMarks()...)
 		if len(entries) > scanRowsMax || size > scanBytesMax {
-			return nil, nil, newError("BATCH_TOO_LARGE", "the scan has read %d rows and %d bytes, but the limits in a transaction are %d and %d",
+			return nil, newError("BATCH_TOO_LARGE", "the scan has read %d rows and %d bytes, but the limits in a function are %d and %d",
 				len(entries), size, scanRowsMax, scanBytesMax)
 		}
-		unread.advance(page, len(entries)-earlier)
+		unread.advance(page, counted)
 	}
 
 	for key, state := range buffered {
@@ -121,11 +154,15 @@ func (c *Client) scanMarked(ctx context.Context, scan cursor, buffered map[strin
 	if scan.reverse {
 		slices.Reverse(entries)
 	}
-	if len(entries) < scan.limit {
-		return entries, marks, nil
+	if len(entries) >= scan.limit {
+		// A change beyond the limit cannot affect the result, so it must not cause a conflict.
+		entries, marks = entries[:scan.limit], clip(marks, scan.through(entries[scan.limit-1].Key, scan.reverse))
 	}
-	// A change beyond the limit cannot affect the result, so it must not cause a conflict.
-	return entries[:scan.limit], clip(marks, scan.through(entries[scan.limit-1].Key, scan.reverse)), nil
+	tx.protect(name, marks)
+	if !scan.keysOnly {
+		tx.remember(name, entries, rows)
+	}
+	return entries, nil
 }
 
 func clip(marks []*pb.SpanMark, seen keySpan) (clipped []*pb.SpanMark) {

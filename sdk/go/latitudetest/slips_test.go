@@ -82,7 +82,7 @@ func TestNestedWritesAreNotRepeated(t *testing.T) {
 		})
 	}
 	mentions(t, nest("log"), "the outer one has read")
-	mentions(t, nest("hot"), "would repeat")
+	mentions(t, nest("hot"), "Repeatable()")
 	equal(t, nest("cold"), nil)
 	equal(t, string(must(db.Get(ctx, "log")).Value), "xx")
 }
@@ -93,12 +93,27 @@ func TestALostTransactionNamesTheKeyAndRejectsLateUse(t *testing.T) {
 	var leaked *latitude.Tx
 	err := db.Transaction(ctx, func(tx *latitude.Tx) error {
 		leaked = tx
+		tx.Put(db, "never", nil)
 		return errors.Join(errorOf(tx.GetMany(ctx, db, []string{"warm", "hot"})), errorOf(db.Put(ctx, "hot", nil)))
 	}, latitude.Timeout(3*time.Second))
 	mentions(t, err, `"hot" in keyspace`)
 	mentions(t, errorOf(leaked.Get(ctx, db, "hot")), "has returned")
 	leaked.Put(db, "k", nil)
 	mentions(t, warnings, "has returned")
+}
+
+func TestAnImpossibleScanWarns(t *testing.T) {
+	_, db := start(t)
+	ctx, warnings := t.Context(), captureWarnings(t)
+	for _, option := range []latitude.Option{latitude.Limit(0), latitude.After("z"), latitude.End("a"), latitude.Limit(-1)} {
+		equal(t, warnings.String(), "")
+		equal(t, db.Transaction(ctx, func(tx *latitude.Tx) error { return errorOf(tx.Scan(ctx, db, "a", option)) }), nil)
+	}
+	must(db.Count(ctx, "", latitude.Start("9"), latitude.End("1")))
+	must(db.Aggregate(ctx, "a", latitude.End("")))
+	for _, words := range []string{"negative Limit", "must be below", "empty End"} {
+		mentions(t, warnings, words)
+	}
 }
 
 func TestAnotherPlacementWarns(t *testing.T) {

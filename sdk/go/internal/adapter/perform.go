@@ -73,8 +73,8 @@ func (a *adapter) perform(r request) (any, error) {
 	switch r["op"] {
 	case "commit":
 		return db.Commit(ctx, each([]any(r.args()), a.changes), r.options()...)
-	case "transaction":
-		return runTransaction(ctx, db, r.args()), nil
+	case "transaction", "read":
+		return runFunction(ctx, db, r), nil
 	case "observe":
 		next, _ := iter.Pull2(db.Observe(ctx, r.args().text(0), r.options()...))
 		a.observers.set(name, &next)
