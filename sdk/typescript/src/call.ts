@@ -22,6 +22,7 @@ const PATIENCE_MS_MAX = 300_000;
 // The timeout of an attempt without an alternative. It is limited, because only errors reset a blocked session.
 const SOLE_TIMEOUT_MS = 10_000;
 // The timeout of an attempt that reads several ranges at one moment, which takes several round trips between regions.
+// A commit with a span gets it too, because the leader may have to walk over many deletions.
 const SNAPSHOT_TIMEOUT_MS = 4000;
 // How long after its deadline a call waits for the node's reply with the cause.
 const DEADLINE_GRACE_MS = 50;
@@ -97,7 +98,8 @@ function featureLevel({ operation }: Command): number {
   return hasEdit || EDITS.includes(operation?.case ?? "") ? EDIT_FEATURE_LEVEL : 0;
 }
 
-function mayBeSnapshot({ operation, level }: Command): boolean {
+function mayTakeLong({ operation, level, moment }: Command): boolean {
+  if (moment) return true;
   const scan = operation?.case === "query" ? operation.value.scan : operation?.case === "scan" && operation.value;
   return Boolean(scan && (scan.snapshot || (scan.fullPage && (!level || level === Level.STRICT))));
 }
@@ -115,7 +117,7 @@ class Call {
   readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
   readonly #featureLevel: number;
-  readonly #mayBeSnapshot: boolean;
+  readonly #mayTakeLong: boolean;
   #route: Route;
   /** Whether the last attempt has used the detour. */
   #isAway = false;
@@ -149,7 +151,7 @@ class Call {
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
     this.#featureLevel = featureLevel(command);
-    this.#mayBeSnapshot = mayBeSnapshot(command);
+    this.#mayTakeLong = this.#featureLevel === SPAN_FEATURE_LEVEL || mayTakeLong(command);
     this.#route = new Route(context, command);
     this.#level = level;
     // A write needs a new id at a weaker level, so the client falls back, and not the node.
@@ -181,16 +183,19 @@ class Call {
         if (outcome.reason === "CONFLICT" && !outcome.mayHaveApplied) {
           // No attempt of an aborted transaction takes effect. The retry needs a new id, and no other node.
           this.#endId();
-          [this.#isUnknown, this.#began] = [false, now()];
+          [this.#isUnknown, this.#began, last] = [false, now(), undefined];
         }
-        // The last attempt is short, so an earlier one tells more.
-        if (!last || (now() < this.deadline - 100 && !last.explains(outcome))) last = outcome;
-        if (this.#resetsSession(outcome)) {
+        const isRenewed = this.#resetsSession(outcome) || this.#fallsBack(outcome) || this.#becomesStrict(outcome);
+        if (isRenewed || this.#repairsId(outcome)) {
+          // The errors of an earlier session, level or id do not describe the next attempts.
           last = undefined;
           continue;
         }
-        if (this.#fallsBack(outcome) || this.#becomesStrict(outcome)) continue;
-        if (this.#repairsId(outcome) || this.#leavesFullNode(outcome)) continue;
+        // The last attempt is short, so an earlier one tells more.
+        if (!last || (now() < this.deadline - 100 && !last.explains(outcome))) last = outcome;
+        // A conflict advises a new id, which could apply the transaction twice.
+        if (this.#isUnknown && last.reason === "CONFLICT") last = Failure.late("the commit has no result before the timeout");
+        if (this.#leavesFullNode(outcome)) continue;
         if (!outcome.isTemporary) throw outcome.toError();
         if (!(await this.#prepareRetry(outcome))) throw last.toError();
       }
@@ -279,7 +284,7 @@ class Call {
     // Without progress frames, only its timeouts show that a slow node is alive.
     if (this.#isUrgent || this.#acceptsWeaker || !link.progress.framesRead) return this.#patienceMs;
     if (url.seeds.length === 1) return Math.max(this.#patienceMs, SOLE_TIMEOUT_MS);
-    const allowanceMs = Math.max(window.allowanceMs, this.#mayBeSnapshot ? SNAPSHOT_TIMEOUT_MS : 0);
+    const allowanceMs = Math.max(window.allowanceMs, this.#mayTakeLong ? SNAPSHOT_TIMEOUT_MS : 0);
     return Math.max(this.#patienceMs, Math.min(allowanceMs, (this.deadline - now()) / 2));
   }
 

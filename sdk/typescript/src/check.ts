@@ -45,7 +45,8 @@ const APPLIED = {
   persist: WRITE,
   transact: CONDITIONAL,
   commit: LIMITS,
-  transaction: LIMITS,
+  transaction: [...LIMITS, "repeatable"],
+  read: [...LIMITS, "level"],
   batch: [...DEFAULTS, "signal"],
   watch: [...WATCH, "start", "end"],
   watchKey: WATCH,
@@ -69,6 +70,7 @@ const HARMLESS: Partial<Record<CallName, string[]>> = {
   persist: ["maxStalenessMs"],
   commit: ["level", "accept", "maxStalenessMs"],
   transaction: ["level", "accept", "maxStalenessMs"],
+  read: ["accept"],
   "tx.scan": ["level", "accept", "maxStalenessMs", "snapshot"],
   deletePrefix: ["level", "accept", "maxStalenessMs"],
   createKeyspace: [],
@@ -81,6 +83,8 @@ const RESTRICTION = /^(least|most|where|keyspace|[nx]x|[NX]X|if[A-Z_].*)$/;
 const ALIASES: Record<string, string> = {
   min: "least",
   max: "most",
+  minimum: "least",
+  maximum: "most",
   level: "defaultLevel",
   ttl: "defaultTtlMs",
   ttlMs: "defaultTtlMs",
@@ -94,6 +98,12 @@ export function checkOptions(call: CallName, options: object): void {
 /** Like `checkOptions`, for an object that may have any other properties: a configuration, an item or an entry. */
 export function checkRecord(call: CallName, record: object): void {
   check(call, record, () => true);
+}
+
+/** Rejects an option that asks for TLS. Call it for a connection without TLS. */
+export function checkPlaintext(options: object): void {
+  const name = ["ca", "cert", "tls", "ssl"].find((option) => Reflect.get(options, option));
+  if (name) throw invalid(`\`connect\` has no option \`${name}\`, and would connect without TLS: add ?ca=FILE to the URL`);
 }
 
 function check(call: CallName, options: object, mayBeUnrelated: (name: string) => boolean): void {

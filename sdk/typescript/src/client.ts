@@ -3,7 +3,7 @@
 import { addPage, type Aggregate, emptyAggregate } from "./aggregate.js";
 import { level, merge, milliseconds, natural, ttl } from "./arguments.js";
 import { type Command, Context } from "./call.js";
-import { type CallName, checkOptions, checkRecord } from "./check.js";
+import { type CallName, checkOptions, checkPlaintext, checkRecord } from "./check.js";
 import { copy, type Data, encode, encodeAll } from "./data.js";
 import { invalid, LatitudeError, unfinished } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
@@ -28,11 +28,13 @@ import type {
   LockOptions,
   ObserveOptions,
   Options,
+  ReadOptions,
   Replacing,
   ScanOptions,
   Snapshot,
   Span,
   TakeOptions,
+  TransactionOptions,
   TryLockOptions,
   WatchOptions,
 } from "./options.js";
@@ -41,7 +43,7 @@ import { entry, part, resultOf, written } from "./results.js";
 import { pages, select } from "./scan.js";
 import { decodeToken, Session } from "./session.js";
 import { span, successor } from "./span.js";
-import { type Changes, checkSize, checkWrite, commit, type Sender, Transaction } from "./transaction.js";
+import { type Changes, checkSize, checkWrite, commit, type Sender, Transaction, type View } from "./transaction.js";
 import { parse } from "./url.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
@@ -63,6 +65,7 @@ export async function connect(url: string, options: ConnectOptions = {}): Promis
   level(defaults.level);
   if (natural(maxInFlight ?? 1, "maxInFlight") < 1) throw invalid("`maxInFlight` must be at least 1");
   const parsed = parse(url, token);
+  if (!parsed.tls) checkPlaintext(options);
   const nodes = new Nodes(parsed, maxInFlight, milliseconds(defaults.timeoutMs ?? TIMEOUT_MS, "timeoutMs"));
   const context = new Context(nodes, new Session(true));
   const client = new Client(context, parsed.keyspace, merge({ level: parsed.level }, defaults));
@@ -385,9 +388,24 @@ export class Client {
    * It runs again if another client changes a key that it has read, so it must have no other effects. It never runs
    * again after an unknown outcome.
    */
-  async transaction<T>(work: (tx: Transaction) => T | Promise<T>, options: Limits = {}): Promise<T> {
+  async transaction<T>(work: (tx: Transaction) => T | Promise<T>, options: TransactionOptions = {}): Promise<T> {
     if (typeof work !== "function") throw invalid("`transaction` needs a function: use `commit` for a list of changes");
-    return Transaction.run(this.#sender("transaction", options), work, this.#deadline(options));
+    return Transaction.run(this.#sender("transaction", options), work, this.#deadline(options), options.repeatable === true);
+  }
+
+  /**
+   * Runs `work`, whose reads all show one moment, and returns its result. Writers cause no conflict. A node can make it
+   * run again at a later moment, so it must have no other effects.
+   */
+  async read<T>(work: (view: View) => T | Promise<T>, options: ReadOptions = {}): Promise<T> {
+    if (typeof work !== "function") throw invalid("`read` needs a function: use `get` for one key");
+    checkOptions("read", options);
+    if (!["strict", "sequential"].includes(options.level ?? "strict")) {
+      throw invalid(`\`read\` needs the level strict or sequential, not ${options.level}`);
+    }
+    // A moment has no bound on its staleness, but a strict one meets every bound.
+    const isSequential = (options.level ?? this.#defaults.level) === "sequential" && !this.#defaults.maxStalenessMs;
+    return Transaction.read(this.#sender("read", options, isSequential ? "sequential" : "strict"), work, this.#deadline(options));
   }
 
   /** Like `commit`, for the keys of one group. */
@@ -488,9 +506,9 @@ export class Client {
     return take(this.#context.nodes, request, this.#deadline(options), options.signal);
   }
 
-  #sender(call: CallName, limits: Limits): Sender {
+  #sender(call: CallName, limits: Limits, chosen: ReadOptions["level"] = "strict"): Sender {
     checkOptions(call, limits);
-    const options = { ...limits, level: "strict", accept: [] } as const;
+    const options = { ...limits, level: chosen, accept: [] } as const;
     const { nodes } = this.#context;
     return {
       limits,
@@ -502,7 +520,10 @@ export class Client {
         }
         return { name: handle.#keyspace || "default", ttlMs: ttl(handle.#defaults.ttlMs) };
       },
-      send: (keyspace, operation) => this.keyspace(keyspace).#execute({ operation }, options),
+      prepare: (keyspace, operation) => {
+        const [command, deadline] = [this.keyspace(keyspace).#complete({ operation }, options), this.#deadline(options)];
+        return (moment) => this.#context.execute({ ...command, maxStalenessMs: undefined, moment }, deadline, options.signal);
+      },
     };
   }
 

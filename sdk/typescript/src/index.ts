@@ -13,6 +13,6 @@ export * as ops from "./ops.js";
 export type { Condition, Edit, Operation } from "./ops.js";
 export type * from "./options.js";
 export type { Entry, Part, Receipt, Stored, Taken, Version, WatchEvent, Written } from "./results.js";
-export type { Changes, Transaction } from "./transaction.js";
+export type { Changes, Transaction, View } from "./transaction.js";
 export { parseVersion } from "./version.js";
 export type { Watch } from "./watch.js";

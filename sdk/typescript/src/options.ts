@@ -26,6 +26,16 @@ export interface Options extends Defaults {
 
 export type Limits = Pick<Options, "timeoutMs" | "signal">;
 
+export interface TransactionOptions extends Limits {
+  /** Declares a nested transaction safe to repeat, so that the enclosing function may run again. */
+  repeatable?: boolean;
+}
+
+export interface ReadOptions extends Limits {
+  /** If absent, strict unless the handle is sequential. */
+  level?: "strict" | "sequential";
+}
+
 export interface ConnectOptions extends Defaults, Expiring {
   /** A login token. */
   token?: string;

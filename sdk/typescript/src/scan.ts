@@ -8,8 +8,9 @@ import { invalid, LatitudeError } from "./errors.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { Level } from "./generated/latitude/v1/types_pb.js";
 import type { Rows } from "./options.js";
-import { type Entry, entry, resultOf } from "./results.js";
+import { resultOf } from "./results.js";
 import { after, intersect, isEmpty, type KeySpan, span, through } from "./span.js";
+import { warn } from "./warn.js";
 
 const PAGE_ROWS = 1000;
 // The most rows of a snapshot, and of a scan in a transaction.
@@ -20,7 +21,7 @@ const BYTES_MAX = 4 << 20;
 type ReadPage = (request: pb.Scan) => Promise<pb.Reply>;
 
 /** The rows that a caller requests. */
-interface Scan extends KeySpan {
+export interface Scan extends KeySpan {
   reverse: boolean;
   keysOnly: boolean;
   /** It can be infinite. */
@@ -34,9 +35,16 @@ interface Page {
   isSnapshot: boolean;
 }
 
+/** It warns if the bounds allow no row. */
 export function select(prefix: Data, options: Rows): Scan {
   const [reverse, keysOnly] = [options.reverse ?? false, options.keysOnly ?? false];
-  const keys = after(span(prefix, options.start, options.end), copy(options.after ?? EMPTY), reverse);
+  const bounded = span(prefix, options.start, options.end);
+  if (bounded.end?.length === 0) {
+    warn("an empty `end` selects no key: omit it to read to the last key");
+  } else if (bounded.end && Buffer.compare(bounded.start, bounded.end) > 0) {
+    warn("the bounds select no key: `start` must be below `end`, also in reverse, and both include the prefix");
+  }
+  const keys = after(bounded, copy(options.after ?? EMPTY), reverse);
   return { ...keys, reverse, keysOnly, limit: options.limit === undefined ? Infinity : natural(options.limit, "limit") };
 }
 
@@ -63,27 +71,36 @@ export async function* pages(read: ReadPage, scan: Scan, snapshot = false): Asyn
   }
 }
 
+/** A key of a function's scan: a stored row, or the state after a buffered write. */
+export interface Seen {
+  key: Uint8Array;
+  result: pb.GetResult | pb.Row;
+  reply: pb.Reply;
+}
+
 /** The rows that a transaction sees, and the marks that protect them. `buffered` has its writes in the span. */
 export async function marked(
   read: ReadPage,
   scan: Scan,
   buffered: { key: Uint8Array; state: pb.GetResult }[],
-): Promise<{ entries: Entry[]; marks: pb.SpanMark[] }> {
-  const [entries, marks]: [Entry[], pb.SpanMark[]] = [[], []];
+  reportMarks: boolean,
+): Promise<{ entries: Seen[]; marks: pb.SpanMark[] }> {
+  const [entries, marks]: [Seen[], pb.SpanMark[]] = [[], []];
   const written = new Set(buffered.map(({ key }) => key.join()));
+  const deleted = new Set(buffered.filter(({ state }) => !state.version).map(({ key }) => key.join()));
 
-  // Only rows that the transaction has not written count here, so the merged rows end within the part that was read.
+  // Rows that the transaction has deleted do not count, so the merged rows end within the part that was read.
   let reply;
   for (let unread = scan, bytes = 0; !isDone(unread); ) {
-    const limit = Math.min(unread.limit + written.size, PAGE_ROWS);
-    reply = await read(create(pb.ScanSchema, { ...unread, limit, reportMarks: true }));
+    const limit = Math.min(unread.limit + deleted.size, PAGE_ROWS);
+    reply = await read(create(pb.ScanSchema, { ...unread, limit, reportMarks }));
     const page = resultOf(reply, "scan");
-    if (!page.marks.length) throw notEnabled("a scan in a transaction");
+    if (reportMarks && !page.marks.length) throw notEnabled("a scan in a transaction");
     if (written.size && page.rows.some((row) => row.typed)) {
       throw invalid("the transaction scans a key after writing it, which only registers allow");
     }
-    const stored = page.rows.filter(({ key }) => !written.has(key.join())).slice(0, unread.limit);
-    for (const row of stored) entries.push(entry(row.key, row, reply));
+    const stored = page.rows.filter(({ key }) => !deleted.has(key.join())).slice(0, unread.limit);
+    for (const row of stored) if (!written.has(row.key.join())) entries.push({ key: row.key, result: row, reply });
     marks.push(...page.marks);
     for (const { key, value, typed } of stored) {
       bytes += key.length + (typed ? toBinary(pb.TypedValueSchema, typed) : value).length;
@@ -94,7 +111,7 @@ export async function marked(
   if (!reply) return { entries, marks };
 
   for (const { key, state } of buffered) {
-    if (state.version) entries.push(entry(key, scan.keysOnly ? { ...state, value: EMPTY } : state, reply));
+    if (state.version) entries.push({ key, result: scan.keysOnly ? { ...state, value: EMPTY } : state, reply });
   }
   entries.sort((a, b) => Buffer.compare(a.key, b.key) * (scan.reverse ? -1 : 1)).splice(scan.limit);
 
@@ -115,10 +132,10 @@ function rest(scan: Scan, { resume }: pb.ScanResult, rows: number): Scan {
 
 function checkSize(rows: number, bytes: number): void {
   if (rows <= ROWS_MAX && bytes <= BYTES_MAX) return;
-  const limits = `the limits in a transaction are ${ROWS_MAX} and ${BYTES_MAX}`;
+  const limits = `the limits in a function are ${ROWS_MAX} and ${BYTES_MAX}`;
   throw new LatitudeError("BATCH_TOO_LARGE", `the scan has read ${rows} rows and ${bytes} bytes, but ${limits}`);
 }
 
-function notEnabled(feature: string): LatitudeError {
+export function notEnabled(feature: string): LatitudeError {
   return new LatitudeError("NOT_ENABLED", `a node is too old for ${feature}: upgrade the cluster`);
 }

@@ -25,6 +25,10 @@ export function contains({ start, end }: KeySpan, key: Uint8Array): boolean {
   return Buffer.compare(start, key) <= 0 && (!end || Buffer.compare(key, end) < 0);
 }
 
+export function covers({ start, end }: KeySpan, other: KeySpan): boolean {
+  return Buffer.compare(start, other.start) <= 0 && (!end || (!!other.end && Buffer.compare(other.end, end) <= 0));
+}
+
 export function isEmpty(keys: KeySpan): boolean {
   return !contains(keys, keys.start);
 }

@@ -3,6 +3,9 @@
  *
  * A transaction's function takes no locks. Each key and each span that it reads becomes a condition of the commit, and
  * its writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
+ *
+ * After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of
+ * one log, so that run needs no commit. The function of `read` always runs at one moment, and never commits.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -17,12 +20,13 @@ import { copy, type Data, encodeAll, text } from "./data.js";
 import { invalid, LatitudeError, UnknownOutcomeError } from "./errors.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { encodeJson, json } from "./json.js";
+import { Moment, type Send } from "./moment.js";
 import type { Nodes } from "./nodes.js";
 import * as ops from "./ops.js";
 import type { Bounds, Expiring, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
-import { marked, select } from "./scan.js";
-import { contains } from "./span.js";
+import { marked, type Scan, type Seen, select } from "./scan.js";
+import { contains, covers } from "./span.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
 
@@ -36,6 +40,7 @@ const USED_LATE = "the transaction is used after its function has returned: awai
 
 // The runs whose functions have called the current code, from the outermost one.
 const running = new AsyncLocalStorage<Transaction[]>();
+let runningCount = 0;
 
 /** The conditions and writes of a commit in one keyspace. */
 export interface Changes {
@@ -50,9 +55,11 @@ export interface Sender {
   limits: Limits;
   nodes: Nodes;
   describe(keyspace: Client): { name: string; ttlMs: bigint | undefined };
-  /** Sends a strict request with the whole timeout. A commit that is cut short would have an unknown outcome. */
-  send(keyspace: string, operation: ops.Operation["operation"]): Promise<pb.Reply>;
+  /** Prepares a request with the whole timeout. A commit that is cut short would have an unknown outcome. */
+  prepare(keyspace: string, operation: ops.Operation["operation"]): Send;
 }
+
+type Work<T> = (tx: Transaction) => T | Promise<T>;
 
 interface Read {
   keyspace: string;
@@ -61,82 +68,94 @@ interface Read {
   reply: pb.Reply;
 }
 
+/** The reads of one run of a function, in `read` or in a transaction. */
+export type View = Pick<Transaction, "get" | "getJson" | "counter" | "getMany" | "scan">;
+
 /** One run of a transaction's function. Its writes are buffered. */
 export class Transaction {
   readonly #sender: Sender;
+  readonly #moment: Moment | undefined;
   readonly #reads = new Map<string, Read>();
-  readonly #spans = new Map<string, { keyspace: string; span: pb.SpanMark }>();
+  /** The rows that scans have returned with their values. The spans protect them. */
+  readonly #scanned = new Map<string, Seen>();
+  readonly #spans: { keyspace: string; span: pb.SpanMark }[] = [];
   readonly #writes = new Map<string, pb.CommitWrite>();
   #isOpen = true;
   #readsInFlight = 0;
   /** Whether a part of the function was still running when it returned. */
   #isUnfinished = false;
   #hasNestedWrites = false;
+  /** Whether the function has returned a generator instead of a promise. */
+  #isGenerator = false;
 
-  private constructor(sender: Sender) {
-    this.#sender = sender;
+  private constructor(sender: Sender, moment: Moment | undefined) {
+    [this.#sender, this.#moment] = [sender, moment];
   }
 
   /** @internal */
-  static async run<T>(sender: Sender, work: (tx: Transaction) => T | Promise<T>, deadline: number): Promise<T> {
+  static async run<T>(sender: Sender, work: Work<T>, deadline: number, isRepeatable: boolean): Promise<T> {
+    let moment: Moment | undefined;
     for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
-      const tx = new Transaction(sender);
-      const started = running.run([...Transaction.#enclosing(), tx], () => Promise.resolve(tx).then(work));
-      const [outcome] = await Promise.allSettled([started]);
-      [tx.#isOpen, tx.#isUnfinished] = [false, tx.#readsInFlight > 0];
+      const tx: Transaction = new Transaction(sender, moment);
+      const outcome = await tx.#call(work);
       if (outcome.status === "fulfilled") await tx.#checkFinished(outcome.value);
-      const changed = await (outcome.status === "fulfilled" ? tx.#commit() : tx.#validate());
-      if (!changed) return started;
-      if (tx.#hasNestedWrites) {
-        const problem = "another run would repeat the writes of a nested transaction, which stay";
-        throw invalid(`${changed} has changed, and ${problem}: pass \`tx\` on instead of nesting`);
-      }
+      const changed = await (outcome.status === "fulfilled" ? tx.#commit(isRepeatable) : tx.#validate());
+      if (!changed) return settle(outcome);
+      tx.#checkRepeatable(changed);
       if (now() + pauseMs >= deadline) {
-        const message = `other writes changed a key during every run of the transaction, last ${changed}`;
+        const advice = tx.#writes.size ? "" : ": use `read`, which has no conflicts";
+        const message = `other writes changed a key during every run of the transaction, last ${changed}${advice}`;
         throw new LatitudeError("DEADLINE_EXCEEDED", message);
       }
       await sleep((pauseMs * (1 + Math.random())) / 2, sender.limits.signal);
+      // The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+      moment = moment || tx.#writes.size ? undefined : new Moment(false);
+    }
+  }
+
+  /** @internal */
+  static async read<T>(sender: Sender, work: Work<T>, deadline: number): Promise<T> {
+    for (let moment = new Moment(true); ; moment = new Moment(true, moment.opaque)) {
+      const tx = new Transaction(sender, moment);
+      const outcome = await tx.#call(work);
+      // The moment decides, because the function may have caught the error of a discarded run.
+      if (!moment.isLost) {
+        await tx.#checkFinished(settle(outcome));
+        return settle(outcome);
+      }
+      tx.#checkRepeatable("the moment");
+      if (now() >= deadline) {
+        const message = "no run of the function could finish at one moment: make it shorter, or raise the timeout";
+        throw new LatitudeError("DEADLINE_EXCEEDED", message);
+      }
     }
   }
 
   /** Reads a register, or returns the value that this transaction has written. Undefined if the key does not exist. */
-  async get(keyspace: Client, key: Data): Promise<Uint8Array | undefined> {
-    return (await this.#read(keyspace, [key], "register"))[0]!.value;
+  get(keyspace: Client, key: Data): Promise<Uint8Array | undefined> {
+    return this.#discardable(this.#read(keyspace, [key], "register").then(([found]) => found!.value));
   }
 
   /** Like `get`, and parses the value as JSON. The type is not checked. */
-  async getJson<T = unknown>(keyspace: Client, key: Data): Promise<T | undefined> {
-    return json<T>((await this.#read(keyspace, [key], "register"))[0]!);
+  getJson<T = unknown>(keyspace: Client, key: Data): Promise<T | undefined> {
+    return this.#discardable(this.#read(keyspace, [key], "register").then(([found]) => json<T>(found!)));
   }
 
-  async counter(keyspace: Client, key: Data): Promise<bigint> {
-    return (await this.#read(keyspace, [key], "counter"))[0]!.counter;
+  counter(keyspace: Client, key: Data): Promise<bigint> {
+    return this.#discardable(this.#read(keyspace, [key], "counter").then(([found]) => found!.counter));
   }
 
-  /** Reads keys of any type, 128 in each request. Only a register can be read after it was written. */
-  async getMany(keyspace: Client, keys: readonly Data[]): Promise<Entry[]> {
-    return this.#read(keyspace, keys);
+  /** Reads keys of any type in parallel. Only a register can be read after it was written. */
+  getMany(keyspace: Client, keys: readonly Data[]): Promise<Entry[]> {
+    return this.#discardable(this.#read(keyspace, keys));
   }
 
   /**
-   * Like `Client.scan`, with this transaction's puts and deletes of registers. The function runs again if a key
+   * Like `Client.scan`, with this transaction's puts and deletes of registers. A transaction runs again if a key
    * appears, changes or goes in the span, up to the last row within `limit`.
    */
-  async scan(keyspace: Client, prefix: Data = "", options: Rows = {}): Promise<Entry[]> {
-    this.#checkOpen();
-    checkOptions("tx.scan", options);
-    const [{ name }, scan] = [this.#sender.describe(keyspace), select(prefix, options)];
-    const writes = [...this.#writes.values()].filter((write) => write.keyspace === name && contains(scan, keyOf(write)));
-    const states = writes.map((write) => ({ key: keyOf(write), state: buffered(write) }));
-    const { entries, marks } = await marked((value) => this.#send(name, { case: "scan", value }), scan, states);
-    this.#checkOpen();
-    for (const span of marks) {
-      const target = [span.keyspaceId, span.start.join(), span.end?.join()].join(" ");
-      // The earliest mark of a span also protects its later scans.
-      const known = this.#spans.get(target);
-      if (!known || span.mark < known.span.mark) this.#spans.set(target, { keyspace: name, span });
-    }
-    return entries;
+  scan(keyspace: Client, prefix: Data = "", options: Rows = {}): Promise<Entry[]> {
+    return this.#discardable(this.#scan(keyspace, prefix, options));
   }
 
   /** Writes a register. It replaces an earlier put or delete of the key. */
@@ -161,6 +180,7 @@ export class Transaction {
   /** Adds a write from `ops`. Except for puts and deletes, a key can have only one. */
   write(keyspace: Client, operation: ops.Operation): void {
     this.#checkOpen();
+    if (!this.#hasCommit) throw invalid("the function of `read` cannot write: use `transaction`");
     // The caller may reuse its buffers.
     const write = structuredClone(toWrite(this.#sender, keyspace, operation));
     const target = address(write.keyspace, keyOf(write));
@@ -171,13 +191,79 @@ export class Transaction {
     this.#writes.set(target, write);
   }
 
+  get #hasCommit(): boolean {
+    return !this.#moment?.isRequired;
+  }
+
+  async #call<T>(work: Work<T>): Promise<PromiseSettledResult<T>> {
+    const start = () => {
+      const result = work(this);
+      this.#isGenerator = types.isGeneratorObject(result);
+      return result;
+    };
+    runningCount++;
+    const started = running.run([...Transaction.#enclosing(), this], () => Promise.resolve().then(start));
+    const [outcome] = await Promise.allSettled([started]);
+    [this.#isOpen, this.#isUnfinished] = [false, this.#readsInFlight > 0];
+    // While the storage is enabled, Node.js 20 tracks every promise of the process.
+    if (--runningCount === 0) running.disable();
+    return outcome;
+  }
+
+  /** A discarded run fails all its reads, but its function stops at the first. The others must not end the process. */
+  #discardable<T>(read: Promise<T>): Promise<T> {
+    if (!this.#hasCommit) read.catch(() => {});
+    return read;
+  }
+
+  async #scan(keyspace: Client, prefix: Data, options: Rows): Promise<Entry[]> {
+    this.#checkOpen();
+    checkOptions("tx.scan", options);
+    const [{ name }, scan] = [this.#sender.describe(keyspace), select(prefix, options)];
+    const read = (value: pb.Scan) => this.#send(name, { case: "scan", value });
+    const { entries, marks } = await marked(read, scan, this.#writesIn(name, scan), this.#hasCommit);
+    this.#checkOpen();
+    for (const span of marks) {
+      // An earlier mark also protects the later scans within its span.
+      const implies = (known: pb.SpanMark) => known.keyspaceId === span.keyspaceId && known.mark <= span.mark && covers(known, span);
+      if (!this.#spans.some((known) => implies(known.span))) this.#spans.push({ keyspace: name, span });
+    }
+    for (const seen of scan.keysOnly ? [] : entries) {
+      const target = address(name, seen.key);
+      if (!this.#scanned.has(target) && !this.#writes.has(target)) this.#scanned.set(target, seen);
+    }
+    return entries.map(({ key, result, reply }) => entry(key, result, reply));
+  }
+
+  /** The writes that can affect the result of a scan. Once puts fill its limit, further ones cannot. */
+  #writesIn(name: string, scan: Scan): { key: Uint8Array; state: pb.GetResult }[] {
+    const states = [];
+    // Addresses sort like their keys.
+    const targets = [...this.#writes.keys()].sort();
+    let puts = 0;
+    for (const target of scan.reverse ? targets.reverse() : targets) {
+      if (puts === scan.limit) break;
+      const write = this.#writes.get(target)!;
+      if (write.keyspace !== name || !contains(scan, keyOf(write))) continue;
+      const state = buffered(write);
+      states.push({ key: keyOf(write), state });
+      if (state.version) puts++;
+    }
+    return states;
+  }
+
   async #read(keyspace: Client, names: readonly Data[], wanted?: "register" | "counter"): Promise<Entry[]> {
     this.#checkOpen();
     const [{ name }, keys] = [this.#sender.describe(keyspace), encodeAll(names, "`keys`").map(copy)];
-    const unread = keys.filter((key) => !this.#reads.has(address(name, key)));
-    while (unread.length) await this.#fetch(name, unread.splice(0, READ_KEYS_MAX));
+    // A scanned row lacks `changed`, so it serves only the calls that return a bare value.
+    const known = (target: string) => this.#reads.get(target) ?? (wanted && this.#scanned.get(target));
+    const unread = keys.filter((key) => !known(address(name, key)));
+    for (const together of chunks(unread, ITEMS_MAX)) {
+      // The function may catch an error and return, so no read may stay in flight.
+      (await Promise.allSettled(chunks(together, READ_KEYS_MAX).map((chunk) => this.#fetch(name, chunk)))).forEach(settle);
+    }
     return keys.map((key) => {
-      const [{ result, reply }, write] = [this.#reads.get(address(name, key))!, this.#writes.get(address(name, key))];
+      const [{ result, reply }, write] = [known(address(name, key))!, this.#writes.get(address(name, key))];
       const type = result.typed?.value.case ?? "register";
       if (wanted && type !== wanted) {
         throw new LatitudeError("TYPE_MISMATCH", `the keyspace's type is ${type}, not ${wanted}: use \`getMany\``);
@@ -188,7 +274,8 @@ export class Transaction {
 
   async #send(keyspace: string, read: ops.Operation["operation"]): Promise<pb.Reply> {
     this.#checkOpen();
-    const sent = this.#sender.send(keyspace, read);
+    const request = this.#sender.prepare(keyspace, read);
+    const sent = this.#moment?.read(request) ?? request();
     this.#readsInFlight++;
     return sent.finally(() => this.#readsInFlight--);
   }
@@ -207,7 +294,7 @@ export class Transaction {
   /** Rejects a function that has returned before all its code has run. */
   async #checkFinished(result: unknown): Promise<void> {
     // After reads alone, a generator may only process their values.
-    if (types.isGeneratorObject(result) && (this.#writes.size || !(this.#reads.size || this.#spans.size))) {
+    if (this.#isGenerator || (types.isGeneratorObject(result) && this.#writes.size)) {
       throw invalid("the transaction's function returned a generator, whose code has not run: use an async function");
     }
     // A promise that waits for no request can show itself before the commit.
@@ -215,11 +302,18 @@ export class Transaction {
     if (this.#isUnfinished) throw invalid(USED_LATE);
   }
 
+  #checkRepeatable(changed: string): void {
+    if (!this.#hasNestedWrites) return;
+    const problem = "another run would repeat the writes of a nested transaction, which stay";
+    const advice = "pass `tx` on instead of nesting, or nest with `repeatable: true` if repeating is safe";
+    throw invalid(`${changed} has changed, and ${problem}: ${advice}`);
+  }
+
   /** Applies the writes, or else names a key or a span that has changed since it was read. */
-  async #commit(): Promise<string | undefined> {
+  async #commit(isRepeatable: boolean): Promise<string | undefined> {
     const writes = [...this.#writes.values()];
     if (!writes.length) return this.#validate();
-    this.#announceWrites();
+    this.#announceWrites(isRepeatable);
     const conditions = this.#conditions();
     const result = await send(this.#sender, conditions, writes);
     if (result.failedBound === undefined) return changedRead(conditions, result);
@@ -231,13 +325,16 @@ export class Transaction {
   }
 
   /** Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict. */
-  #announceWrites(): void {
+  #announceWrites(isRepeatable: boolean): void {
     for (const outer of Transaction.#enclosing()) {
       const write = [...this.#writes.values()].find((own) => outer.#hasRead(own.keyspace, keyOf(own)));
-      if (!write || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
+      if (!write || !outer.#hasCommit || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
       throw invalid(`a nested transaction writes ${shown(write)}, which the outer one has read: pass \`tx\` on instead`);
     }
     for (const outer of Transaction.#enclosing()) {
+      // The later reads of a transaction must see these writes.
+      outer.#moment?.abandon();
+      if (isRepeatable) continue;
       warn("a nested transaction commits separately from the outer one: pass `tx` on instead");
       outer.#hasNestedWrites = true;
     }
@@ -249,12 +346,13 @@ export class Transaction {
   }
 
   #hasRead(name: string, key: Uint8Array): boolean {
-    const isScanned = [...this.#spans.values()].some(({ keyspace, span }) => keyspace === name && contains(span, key));
+    const isScanned = this.#spans.some(({ keyspace, span }) => keyspace === name && contains(span, key));
     return isScanned || this.#reads.has(address(name, key));
   }
 
   /** Names a key or a span that has changed since it was read. Without one, all reads agree with each other. */
   async #validate(): Promise<string | undefined> {
+    if (!this.#writes.size && this.#moment && !this.#moment.isLost) return undefined;
     const conditions = this.#conditions();
     try {
       return conditions.length ? changedRead(conditions, await send(this.#sender, conditions, [])) : undefined;
@@ -269,7 +367,7 @@ export class Transaction {
     const keys = Array.from(this.#reads.values(), ({ keyspace, key, result }) =>
       toCondition(keyspace, { key, expected: { case: "changed", value: result.changed } }),
     );
-    const spans = Array.from(this.#spans.values(), ({ keyspace, span }) =>
+    const spans = this.#spans.map(({ keyspace, span }) =>
       toCondition(keyspace, { expected: { case: "span", value: span } }),
     );
     return [...keys, ...spans];
@@ -313,7 +411,7 @@ async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb
   checkSize(conditions.length + writes.length);
   const first = conditions[0] ?? writes[0];
   if (!first) throw invalid("the transaction is empty: add a condition or a write");
-  return written(await sender.send(first.keyspace, { case: "commit", value: { conditions, writes } }));
+  return written(await sender.prepare(first.keyspace, { case: "commit", value: { conditions, writes } })());
 }
 
 /** Names the key or the span of the failed condition. */
@@ -324,6 +422,15 @@ function changedRead(conditions: pb.CommitCondition[], { applied, failedConditio
   const [{ keyspace }, { key, expected }] = [failed, failed.condition!];
   if (expected.case === "span") return `the span from ${shown({ keyspace, key: expected.value.start })}`;
   return shown({ keyspace, key });
+}
+
+function settle<T>(outcome: PromiseSettledResult<T>): T {
+  if (outcome.status === "rejected") throw outcome.reason;
+  return outcome.value;
+}
+
+function chunks(keys: Uint8Array[], size: number): Uint8Array[][] {
+  return Array.from({ length: Math.ceil(keys.length / size) }, (_, index) => keys.slice(index * size, (index + 1) * size));
 }
 
 function toCondition(keyspace: string, condition: ops.Condition): pb.CommitCondition {

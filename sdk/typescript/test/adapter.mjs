@@ -81,7 +81,7 @@ function toChanges([name, conditions, writes, ttl]) {
   return { keyspace, conditions: conditions.map(toOperation), writes: writes.map(toOperation) };
 }
 
-async function transaction(db, steps) {
+async function transaction(db, op, steps, options) {
   let runs = 0;
   const work = async (tx) => {
     const found = [];
@@ -94,18 +94,20 @@ async function transaction(db, steps) {
       if (step === "get_json") found.push(await tx.getJson(keys, key));
       if (step === "put_json") tx.putJson(keys, key, value);
       if (step === "get_many") found.push((await tx.getMany(keys, key)).length);
-      if (step === "nest") await db.transaction((inner) => inner.put(keys, key, value));
+      if (step.startsWith("nest")) await db.transaction((inner) => inner.put(keys, key, value), { repeatable: step !== "nest" });
+      if (step === "try_get") await tx.get(keys, key).catch(() => {});
+      if (step === "put_later" && runs > 1) tx.put(keys, key, value);
       if (step === "scan") {
         const rows = await tx.scan(keys, key, Object.fromEntries(Object.entries(value).map(toOption)));
         found.push(rows.map((row) => `${text(row.key)}=${text(row.value)}`).join(" "));
       }
       if (step === "add") tx.add(keys, key, BigInt(value), { least: 0n });
       if (step === "append") tx.put(keys, key, (text(await tx.get(keys, key)) ?? "") + value);
-      if (step === "interfere" && runs === 1) await keys.put(key, value);
+      if (step === "disturb" || (step === "interfere" && runs === 1)) await keys.put(key, value);
     }
     return found;
   };
-  const result = await db.transaction(work).catch(plain);
+  const result = await db[op](work, options).catch(plain);
   return { runs, result };
 }
 
@@ -136,7 +138,8 @@ async function perform({ op, args = [], session = null, name, keyspace, handle =
     case "commit":
       return db.commit(args.map(toChanges), options);
     case "transaction":
-      return transaction(db, args);
+    case "read":
+      return transaction(db, op, args, options);
     case "take":
       return db.take(args[0], args[1], { perMs: (args[2] ?? 1) * 1000, ...options });
     case "edit": {
@@ -170,7 +173,7 @@ async function perform({ op, args = [], session = null, name, keyspace, handle =
 for await (const line of createInterface({ input: process.stdin })) {
   const { id, ...request } = parse(line);
   perform(request)
-    .then((result) => (["get_json", "transaction"].includes(request.op) ? result : plain(result)), plain)
+    .then((result) => (["get_json", "transaction", "read"].includes(request.op) ? result : plain(result)), plain)
     .then((result) => process.stdout.write(`${stringify({ id, result })}\n`));
 }
 sessions.get(null)?.close();

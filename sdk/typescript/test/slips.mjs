@@ -1,6 +1,7 @@
 // Ordinary mistakes end in an error or a warning. It starts its nodes from LATITUDE_BIN.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import process from "node:process";
 import { after, afterEach, test } from "node:test";
 
@@ -51,6 +52,44 @@ test("a generator fails, unless it follows reads alone", async () => {
     await assert.rejects(db.transaction(work), /generator/);
   }
   await db.transaction(async (tx) => generator(await tx.get(db, "k")));
+  await db.transaction(async (tx) => generator(await tx.getMany(db, [])));
+});
+
+test("promises are not tracked after a transaction", () => {
+  // The test runner tracks them in this process.
+  const program = `
+    import { executionAsyncId } from "node:async_hooks";
+    import { connect } from ${JSON.stringify(import.meta.resolve("latitude"))};
+    const db = await connect("${node.url}", { timeoutMs: 60_000 });
+    await db.transaction((tx) => tx.get(db, "k"));
+    const id = executionAsyncId();
+    await null;
+    process.exit(Number(id !== executionAsyncId()));`;
+  execFileSync(process.execPath, ["--input-type=module", "-e", program]);
+});
+
+test("a read cannot write, and survives the unawaited reads of a discarded run", async () => {
+  await assert.rejects(db.read((view) => view.put(db, "never", "v")), /cannot write/);
+  await db.ensureKeyspace("second");
+  const second = db.keyspace("second");
+  let runs = 0;
+  const work = async (view) => {
+    await view.get(db, "k");
+    if (++runs === 1) await Promise.all([second.put("a", "1"), second.put("b", "2")]);
+    const [a, b] = [view.get(second, "a"), view.get(second, "b")];
+    return text(await a) + text(await b);
+  };
+  assert.equal(await db.read(work), "12");
+});
+
+test("an impossible scan warns or fails", async () => {
+  for (const options of [{ limit: 0 }, { after: "z" }, { start: "a1", end: "a1" }]) await db.scan("a", options).next();
+  warned(/^$/);
+  await db.transaction((tx) => tx.scan(db, "", { start: "9", end: "1", reverse: true }));
+  warned(/must be below/);
+  await db.count("a", { end: "" });
+  warned(/empty `end`/);
+  await assert.rejects(db.scan("a", { limit: -1 }).next(), /whole number/);
 });
 
 test("nested writes are not repeated", async () => {
@@ -61,14 +100,14 @@ test("nested writes are not repeated", async () => {
       await db.put("hot", "v");
     });
   await assert.rejects(nest("never", "never"), /the outer one has read/);
-  await assert.rejects(nest("hot", "log"), /would repeat/);
+  await assert.rejects(nest("hot", "log"), /would repeat.*repeatable/);
   await nest("cold", "log");
   warned(/separately/);
   assert.equal(text((await db.get("log")).value), "xx");
 });
 
 test("a lost transaction names the key", async () => {
-  const work = (tx) => tx.getMany(db, ["warm", "hot"]).then(() => db.put("hot", "v"));
+  const work = (tx) => tx.getMany(db, ["warm", "hot"]).then(() => db.put("hot", "v")).then(() => tx.put(db, "never", "v"));
   await assert.rejects(db.transaction(work, { timeoutMs: 3000 }), /"hot" in keyspace/);
 });
 
@@ -133,6 +172,9 @@ test("an option that would change the data is rejected, and so is a misspelt one
   for (const name of ["ttl", "ttlSeconds", "expiresIn", "least", "ifAbsent", "keyspace"]) {
     assert.throws(() => ops.put("never", "v", { [name]: 1 }), /has no option/);
   }
+  for (const name of ["minimum", "maximum"]) assert.throws(() => ops.add("never", 1n, { [name]: 0n }), /use `(least|most)`/);
+  for (const name of ["ca", "cert", "tls", "ssl"]) await assert.rejects(connect(node.url, { [name]: "ca.crt" }), /without TLS/);
+  (await connect(node.url, { ca: "", cert: null, tls: undefined, ssl: false, timeoutMs: 60_000 })).close();
   await assert.rejects(db.delete("k", { where: "/a>1" }), /has no option/);
   await assert.rejects(db.put("never", "v", { levl: "causal" }), /has no option/);
 });
