@@ -130,6 +130,7 @@ impl Node {
         let background = BackgroundBudget::new(config.limits.background_bytes_per_second);
         let shared = SharedState::new(&config.snapshots, background);
         shared.spares().set_ranges_min(config.limits.busy_ranges_min);
+        shared.spares().set_batching_pause(config.limits.batching_pause);
         let metrics = Metrics::new();
         let (committer, run_committer) =
             Committer::new(TimedFlush { flush, syncs: Arc::clone(&metrics.syncs) });

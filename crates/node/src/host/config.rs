@@ -135,6 +135,8 @@ pub struct Limits {
     pub leaders_kept_awake: usize,
     /// While the node leads this many busy ranges, their spare followers get entries only every 100 ms.
     pub busy_ranges_min: usize,
+    /// A range sends no batches for this long after a request has waited for its followers.
+    pub batching_pause: Duration,
     /// The rate that snapshots, expiry, sweeps, audits and the scrub share.
     pub background_bytes_per_second: u64,
     /// The time in which the scrub verifies all tables once.
@@ -162,6 +164,7 @@ impl Default for Limits {
             permissions_age_max: Duration::from_secs(86_400),
             leaders_kept_awake: 16,
             busy_ranges_min: Spares::DEFAULT_RANGES_MIN,
+            batching_pause: Spares::DEFAULT_BATCHING_PAUSE,
             background_bytes_per_second: BackgroundBudget::DEFAULT_BYTES_PER_SECOND,
             scrub_interval: Duration::from_secs(7 * 86_400),
             short_span_rows_max: 2_000,

@@ -1,5 +1,7 @@
 //! Shrinks the limits of nodes, so that a short run crosses them. `docs/internals/thresholds.md` lists them.
 
+use std::time::Duration;
+
 use crate::cluster::Layout;
 use crate::seeds::derive;
 
@@ -17,7 +19,11 @@ const SHRINKS: [Shrink; 8] = [
     ("requests", |layout| layout.limits.requests_in_flight_max = 6),
     ("unsent replies", |layout| layout.limits.unsent_bytes_max = 8 << 20),
     ("range size", |layout| layout.thresholds.bytes = 2 << 10),
-    ("busy ranges", |layout| layout.limits.busy_ranges_min = 0),
+    ("busy ranges", |layout| {
+        layout.limits.busy_ranges_min = 0;
+        // Otherwise the workload's reads would prevent nearly every rest.
+        layout.limits.batching_pause = Duration::from_millis(20);
+    }),
 ];
 
 /// Shrinks the limits that the layout's seed selects.

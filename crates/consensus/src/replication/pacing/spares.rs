@@ -24,6 +24,7 @@ pub struct Spares(Mutex<State>);
 #[derive(Default)]
 struct State {
     ranges_min: usize,
+    batching_pause: Duration,
     period: Option<Arc<Period>>,
     /// The ranges with an entry in this period, up to `ranges_min`.
     ranges: BTreeSet<RangeId>,
@@ -53,17 +54,32 @@ pub(super) struct Period {
 
 impl Default for Spares {
     fn default() -> Self {
-        Self(Mutex::new(State { ranges_min: Self::DEFAULT_RANGES_MIN, ..State::default() }))
+        Self(Mutex::new(State {
+            ranges_min: Self::DEFAULT_RANGES_MIN,
+            batching_pause: Self::DEFAULT_BATCHING_PAUSE,
+            ..State::default()
+        }))
     }
 }
 
 impl Spares {
     /// The default of [`Self::set_ranges_min`].
     pub const DEFAULT_RANGES_MIN: usize = 8;
+    /// The default of [`Self::set_batching_pause`].
+    pub const DEFAULT_BATCHING_PAUSE: Duration = super::AWAITED_FOR;
 
     /// Lets followers rest while the node leads at least this many busy ranges.
     pub fn set_ranges_min(&self, ranges_min: usize) {
         self.0.lock().ranges_min = ranges_min;
+    }
+
+    /// Makes a range send no batches for this long after a request has waited for its followers.
+    pub fn set_batching_pause(&self, pause: Duration) {
+        self.0.lock().batching_pause = pause;
+    }
+
+    pub(super) fn batching_pause(&self) -> Duration {
+        self.0.lock().batching_pause
     }
 
     /// The number of batches that were sent after a rest.
