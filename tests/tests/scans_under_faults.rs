@@ -74,6 +74,7 @@ async fn a_room_has_one_winner_and_a_snapshot_has_the_exact_total() -> Result<()
         tokio::try_join!(
             try_join_all((0..RACES_AT_ONCE).map(|_| run.hold_races())),
             try_join_all(run.clients.iter().map(|client| run.audit(client))),
+            try_join_all(run.clients.iter().map(|client| run.call_functions(client))),
             Box::pin(run.inject_faults(races)),
         )
     };
@@ -154,6 +155,16 @@ impl Run<'_> {
                 self.check_total(&page.value.entries).with_context(|| format!("at {level:?}"))?;
                 self.snapshots.update(|count| count + 1);
             }
+            sleep(Duration::from_millis(self.below(600) as u64)).await;
+        }
+        Ok(())
+    }
+
+    /// A function needs a request for each range, and may run several times, so it gets a longer timeout.
+    async fn call_functions(&self, client: &Client) -> Result<()> {
+        while !self.is_over.get() {
+            let level = [Level::Strict, Level::Sequential][self.below(2)];
+            let bank = client.keyspace(BANK).with_level(level).with_timeout(4 * REQUEST_TIMEOUT);
             Box::pin(self.audit_in_function(&bank))
                 .await
                 .with_context(|| format!("a function at {level:?}"))?;

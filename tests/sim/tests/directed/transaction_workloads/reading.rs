@@ -28,7 +28,7 @@ async fn call_repeatedly<T>(
         results.extend(result);
     }
     eprintln!("{} of {} functions were served", results.len(), calls.len());
-    ensure!(check_calls(&calls)? > 10, "{calls:?}");
+    ensure!(check_calls(&calls)? > (calls.len() / 2).max(10), "{calls:?}");
     Ok(results)
 }
 
