@@ -1,8 +1,13 @@
 // Ordinary mistakes end in an error or a warning. It starts its nodes from LATITUDE_BIN.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import process from "node:process";
+import { createInterface } from "node:readline";
 import { after, afterEach, test } from "node:test";
 
 import { connect, ops, parseVersion, text } from "latitude";
@@ -177,4 +182,33 @@ test("an option that would change the data is rejected, and so is a misspelt one
   (await connect(node.url, { ca: "", cert: null, tls: undefined, ssl: false, timeoutMs: 60_000 })).close();
   await assert.rejects(db.delete("k", { where: "/a>1" }), /has no option/);
   await assert.rejects(db.put("never", "v", { levl: "causal" }), /has no option/);
+});
+
+/** Starts a node with certificates for the test `t`, and returns the URL of its user `root`. */
+async function startWithTls(t) {
+  const program = process.env.LATITUDE_BIN || "latitude";
+  const cwd = mkdtempSync(join(tmpdir(), "latitude-"));
+  const options = { cwd, env: { PATH: process.env.PATH }, stdio: ["ignore", "ignore", "pipe"] };
+  for (const words of ["certs init", "certs node 127.0.0.1 --out node", "certs client root"]) {
+    execFileSync(program, words.split(" "), options);
+  }
+  const child = spawn(program, ["start", "--listen=127.0.0.1:0", "--log-format=json", "--store=store", "--certs=node"], options);
+  const closed = once(child, "close");
+  t.after(async () => {
+    child.kill("SIGKILL");
+    await closed;
+    rmSync(cwd, { recursive: true });
+  });
+  const address = await new Promise((resolve, reject) => {
+    createInterface(child.stderr)
+      .on("line", (line) => line.includes('"message":"listening"') && resolve(JSON.parse(line).address))
+      .on("close", () => reject(new Error("the node did not start")));
+  });
+  return `latitude://${address}?ca=${cwd}/certs/ca.crt&cert=${cwd}/certs/client.root.crt`;
+}
+
+test("an option that asks for TLS is not rejected if the connection has TLS", async (t) => {
+  const url = await startWithTls(t);
+  const secure = await connect(url, { ca: "ca.crt", cert: "root.crt", tls: true, ssl: true, timeoutMs: 60_000 });
+  assert(!(await secure.get("k").finally(() => secure.close())).exists);
 });
