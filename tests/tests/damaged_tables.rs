@@ -272,8 +272,17 @@ async fn a_single_node_rewrites_a_table_but_removes_one_only_on_request() -> Res
 
     let node = Single::start(&store, address, &["--scrub-interval", "1s"])?;
     node.serves().await?;
+    let mut damaged = largest_table(&store)?;
     damage(&store, in_filter)?;
     eventually("the scrub's finding is repaired", async || {
+        // A compaction at the start can replace the table before the scrub reads it.
+        if !damaged.exists() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if !node.output()?.contains(REWRITTEN) {
+                damaged = largest_table(&store)?;
+                damage(&store, in_filter)?;
+            }
+        }
         let output = node.output()?;
         ensure!(output.contains(REWRITTEN) && !store.join("damaged").exists(), "{output}");
         Ok(())
