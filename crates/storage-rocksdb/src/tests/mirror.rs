@@ -278,7 +278,7 @@ fn op(weight: u32, writes_max: usize) -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn both_engines_do_the_same(ops in prop::collection::vec(op(1, 5), 1..60)) {
