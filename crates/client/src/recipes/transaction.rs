@@ -4,8 +4,8 @@
 //! are buffered. One [`Commit`] then sends both. The function runs again only after a failed condition, which proves
 //! that nothing was written.
 //!
-//! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one position
-//! of one log, so that run needs no commit.
+//! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one range
+//! at one log position, and the transaction needs no commit.
 
 mod read;
 mod scan;

@@ -52,8 +52,8 @@ impl Client {
 }
 
 impl Keyspace {
-    /// Like [`Client::read`], with the session, the timeout and the level of this handle. The level must be strict,
-    /// which is the default, or sequential. A handle with a maximum staleness reads at strict.
+    /// Like [`Client::read`], with the session, the timeout and the level of this handle. The level must be strict
+    /// (the default) or sequential. A handle with a maximum staleness reads at strict.
     pub async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         function: impl FnMut(View) -> F,

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::block_in_place;
 
-/// A stall ends by itself after this long, because it may have stopped the test's timers too.
+/// The timeout of a blocked engine call. A blocked worker thread would also stop the test's timers.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// A call for one row.
