@@ -1,9 +1,25 @@
 package latitude
 
 import (
+	"reflect"
 	"testing"
 	"time"
 )
+
+func TestAJumpOfTheWallClockOnlyMakesSessionsReadTheClock(t *testing.T) {
+	for jump, epoch := range map[time.Duration]int{100 * time.Millisecond: 0, 101 * time.Millisecond: 1, time.Hour: 1} {
+		ids, clock := newIDs(), toMillis(time.Hour)<<clockCounterBits
+		ids.observe(clock, ids.at)
+		// No function of package time moves only one of its two readings. The field ext is the monotonic one.
+		now := ids.at.Add(jump)
+		*(*time.Duration)(reflect.ValueOf(&now).Elem().FieldByName("ext").Addr().UnsafePointer()) -= jump
+		// This reply has waited through the pause.
+		ids.observe(clock, now)
+		if birth := ids.begin(now).Birth; birth != clock+1 || ids.epoch(now) != epoch {
+			t.Errorf("after %v: birth %d in epoch %d", jump, birth, ids.epoch(now))
+		}
+	}
+}
 
 func TestALowerReadingMovesTheEstimateOnlyALittle(t *testing.T) {
 	const ms = time.Millisecond

@@ -2,12 +2,14 @@
 
 import os
 
-from ._wait import now
+from ._wait import now, wall
 from .v1 import types_pb2 as types
 
 _COUNTER_BITS = 22
 # After this long without a usable reading, the client reads the clock before it writes.
 _AGE_MS_MAX = 300_000
+# If the wall clock gains this much on the monotonic one, the machine may have been paused.
+_PAUSE_SECONDS = 0.1
 # A reading further below the estimate comes from a late reply or a wrong clock.
 _BEHIND_MS_MAX = 500
 # Any other lowers the estimate by at most this share of the elapsed time, and by at most this step.
@@ -25,6 +27,8 @@ class Ids:
         self._birth = 0
         # The estimate of the cluster's clock, and the time at which it held.
         self._clock_ms, self._at = 0.0, now()
+        # The wall clock minus the monotonic one, at the last check.
+        self._wall_offset = wall() - self._at
         # The sequence numbers that may still be sent, in ascending order.
         self._open: dict[int, None] = {}
         self._epoch = 0
@@ -44,9 +48,11 @@ class Ids:
             self._clock_ms, self._at = max(reading_ms, estimate_ms - min(elapsed_ms * _SLEW, _STEP_MS_MAX)), at
 
     def epoch(self) -> int:
-        """Increases when the estimate is old or discarded. Each session then reads the clock before it writes."""
+        """Increases when the estimate is old or discarded, or after a pause. Sessions then read the clock to write."""
         at = now()
-        if (elapsed_ms := (at - self._at) * 1000) > _AGE_MS_MAX:
+        last_offset, self._wall_offset = self._wall_offset, wall() - at
+        elapsed_ms = (at - self._at) * 1000
+        if elapsed_ms > _AGE_MS_MAX or self._wall_offset - last_offset > _PAUSE_SECONDS:
             self._clock_ms, self._at = self._clock_ms + elapsed_ms * (1 - _DRIFT), at
             self._epoch += 1
         return self._epoch

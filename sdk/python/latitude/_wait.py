@@ -25,6 +25,8 @@ def _clock(platform: str) -> Callable[[], float]:
 
 # Monotonic seconds, including the time that the machine sleeps.
 now = _clock(sys.platform)
+# The time of day. It may be the only clock that counts the pause of a virtual machine.
+wall = time.time if sys.platform == "win32" else functools.partial(time.clock_gettime, time.CLOCK_REALTIME)
 # The wait for a reply ends at a multiple of this time, so that calls share timers.
 _TICK_SECONDS = 0.02
 

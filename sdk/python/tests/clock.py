@@ -13,13 +13,24 @@ START = 1_000_000
 class Clock(unittest.TestCase):
     def test_a_lower_reading_moves_the_estimate_only_a_little(self):
         for after, behind, lowered in (320, 500, 10), (60_000, 500, 50), (60_000, 501, 0), (400_000, 60_000, 200):
-            with patch.object(_ids, "now", return_value=0) as now:
+            with patch.object(_ids, "now", return_value=0) as now, patch.object(_ids, "wall", now):
                 ids, write = _ids.Ids(), OperationId()
                 ids.observe(START << 22)
                 now.return_value = after / 1000
                 ids.observe((START + after - behind) << 22)
                 ids.begin(write)
                 self.assertEqual((write.birth >> 22, ids.epoch()), (START + after - lowered, int(after > 300_000)))
+
+    def test_a_jump_of_the_wall_clock_only_makes_sessions_read_the_clock(self):
+        for jump, epoch in (0.099, 0), (0.101, 1), (3600, 1):
+            with patch.object(_ids, "now", return_value=0), patch.object(_ids, "wall", return_value=0) as wall:
+                ids, write = _ids.Ids(), OperationId()
+                ids.observe(START << 22)
+                wall.return_value = jump
+                # This reply has waited through the pause.
+                ids.observe(START << 22)
+                ids.begin(write)
+                self.assertEqual((write.birth >> 22, ids.epoch()), (START, epoch))
 
     def test_macos_gets_the_clock_that_counts_sleep(self):
         with patch.object(time, "clock_gettime") as read:

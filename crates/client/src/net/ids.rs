@@ -13,6 +13,7 @@
 //! - `answered_below` never passes a sequence number that may still be retried.
 
 mod estimate;
+mod pauses;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::estimate::{Estimate, jump_limit};
+use self::pauses::{Pause, Pauses, system_clocks};
 use crate::net::stopwatch::Stopwatch;
 
 /// A node's clock, which it read between these two times.
@@ -50,6 +52,8 @@ struct State {
     process: u32,
     is_simulated: bool,
     stopwatch: Stopwatch,
+    /// `None` in a simulation.
+    pauses: Option<Pauses>,
     /// `None` before the first reply.
     estimate: Option<Estimate>,
     last_birth: Timestamp,
@@ -93,6 +97,7 @@ impl Ids {
             process: std::process::id(),
             is_simulated,
             stopwatch: Stopwatch::new(is_simulated),
+            pauses: (!is_simulated).then(|| Pauses::new(system_clocks())),
             estimate: None,
             last_birth: Timestamp::ZERO,
             next_sequence: 1,
@@ -151,6 +156,24 @@ impl Ids {
             (clock, state.last_birth) = (earliest, Timestamp::ZERO);
         }
         state.estimate = Some(Estimate::new(None, clock, state.stopwatch.elapsed()));
+    }
+
+    /// Returns a possible pause of this machine, after which the client has not read the cluster's clock.
+    pub(crate) fn unresolved_pause(&self) -> Option<Pause> {
+        self.state.lock().pauses.as_mut()?.check(system_clocks())
+    }
+
+    /// Takes a clock that was requested after the pause. Any other reply may have waited through the pause.
+    ///
+    /// The pause explains a jump, so it needs no second node. If this node is wrong, the others reject the birth.
+    pub(crate) fn resolve_pause(&self, pause: Pause, node: &str, clock: Timestamp) {
+        let mut state = self.state.lock();
+        if state.now().is_none_or(|estimate| clock > estimate) {
+            state.estimate = Some(Estimate::new(Some(node), clock, state.stopwatch.elapsed()));
+        }
+        if let Some(pauses) = &mut state.pauses {
+            pauses.resolve(pause);
+        }
     }
 
     /// Whether the estimate rests on the clock of one node.
@@ -422,6 +445,28 @@ mod tests {
         tokio::time::advance(Duration::from_secs(11)).await;
         ids.observe("a", Timestamp::from_ms(101_000));
         assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(101_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_jump_of_the_wall_clock_new_births_follow_the_cluster() {
+        // A real pause, a wrong wall clock, and a node that is behind.
+        for (reading, birth) in [(17_000, 17_000), (5000, 5000), (1000, 5000)] {
+            let ids = ids();
+            ids.observe("a", Timestamp::from_ms(5000));
+            let in_flight = begin(&ids).unwrap();
+            let sent = in_flight.to_wire();
+            let (monotonic, wall) = system_clocks();
+            ids.state.lock().pauses =
+                Some(Pauses::new((monotonic, wall - Duration::from_secs(12))));
+            assert!(ids.unresolved_pause().is_some());
+            // This reply has waited through the pause.
+            ids.observe("a", Timestamp::from_ms(5000));
+            ids.resolve_pause(ids.unresolved_pause().unwrap(), "a", Timestamp::from_ms(reading));
+            assert!(ids.unresolved_pause().is_none());
+            let next = begin(&ids).unwrap();
+            assert_eq!((next.birth.ms(), next.client), (birth, in_flight.client));
+            assert_eq!(in_flight.to_wire(), sent);
+        }
     }
 
     #[tokio::test(start_paused = true)]

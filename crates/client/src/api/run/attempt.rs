@@ -99,6 +99,12 @@ impl Run<'_> {
         // Read the token before assigning the id, so that the birth is above every timestamp in it.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
         if self.call.write && self.ticket.is_none() {
+            if let Err(error) = self.read_clock_after_pause(&link).await {
+                if for_node.is_none() {
+                    link.leave_after(&error);
+                }
+                return Err((error, Place::Node { node: next.node, route }));
+            }
             self.ticket = Some(self.assign_id(&link).await?);
         }
         let left = self.deadline.saturating_duration_since(Instant::now());

@@ -8,6 +8,7 @@ use latitude_types::{Error, Reason, Result, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use super::{Place, Run};
+use crate::api::client::IntoRead;
 use crate::model::session::Session;
 use crate::net::ids::{Reading, Ticket};
 use crate::net::link::{Link, attempt_timeout};
@@ -16,6 +17,19 @@ use crate::net::link::{Link, attempt_timeout};
 const CLOCK_READS_MAX: usize = 4;
 
 impl Run<'_> {
+    /// Reads the cluster's clock if this machine may have been paused. A failure ends the attempt, because a birth
+    /// from before the pause would silently lose to older writes.
+    pub(super) async fn read_clock_after_pause(&self, link: &Link) -> Result<()> {
+        let Some(pause) = self.client.ids.unresolved_pause() else { return Ok(()) };
+        let clock = Box::pin(self.read_clock(link)).await?;
+        if clock == Timestamp::ZERO {
+            let message = "cannot assign a write id: the node reports no clock";
+            return Err(Error::new(Reason::ClockUnsynced, message));
+        }
+        self.client.ids.resolve_pause(pause, link.address(), clock);
+        Ok(())
+    }
+
     /// Assigns the write's id. Without one, the server would generate an id that a retry cannot repeat.
     pub(super) async fn assign_id(&mut self, link: &Link) -> Result<Ticket, (Error, Place)> {
         let ids = &self.client.ids;
@@ -23,7 +37,7 @@ impl Run<'_> {
         let above = seen.unwrap_or_default();
         if ids.needs_clock_for(above) {
             // Ignore a failure: an old clock is better than none, and the attempt will report the error.
-            self.read_clock(link).await;
+            drop(self.read_clock(link).await);
         }
         let doubt = self.clock_doubt.take();
         if doubt.is_some() || ids.is_disputed() {
@@ -87,9 +101,14 @@ impl Run<'_> {
         by_node.into_values().collect()
     }
 
-    async fn read_clock(&self, link: &Link) {
+    async fn read_clock(&self, link: &Link) -> Result<Timestamp> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        drop(timeout(left, link.hello(attempt_timeout(link, 0).min(left))).await);
+        match timeout(left, link.hello(attempt_timeout(link, 0).min(left))).await {
+            Ok(hello) => Ok(Timestamp(hello.map_err(Error::into_read)?.clock)),
+            Err(_) => {
+                Err(Error::new(Reason::Unreachable, "the read of the node's clock timed out"))
+            }
+        }
     }
 
     /// Reads the clocks of nodes other than `tried`, until the estimate is close enough to `above`.
@@ -98,7 +117,7 @@ impl Run<'_> {
         others.retain(|other| other.address() != tried.address());
         others.truncate(CLOCK_READS_MAX);
         for other in others {
-            self.read_clock(&other).await;
+            drop(self.read_clock(&other).await);
             if !self.client.ids.needs_clock_for(above) {
                 return;
             }
