@@ -17,6 +17,7 @@
 mod calls;
 mod distance;
 mod everyday;
+mod fixtures;
 mod guides;
 mod histories;
 mod install;

@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 use super::install::{self, SDKS, run};
 
-async fn passes(project: &Path, script: &str) -> Result<()> {
+pub(super) async fn passes(project: &Path, script: &str) -> Result<()> {
     let _turn = turn().await;
     let mut shell = Command::new("sh");
     run(shell.args(["-ec", script]).env("LATITUDE_BIN", binary()?).current_dir(project))
