@@ -1,4 +1,4 @@
-//! Downloads RocksDB from conda-forge for the quick build.
+//! Downloads RocksDB from conda-forge for the quick build, and mdBook for the manual.
 //!
 //! The library is shared: the package's static archive needs a newer libstdc++ than Debian 12 has.
 
@@ -44,12 +44,15 @@ pub(crate) fn ensure(cache: &Path, key: &Key) -> Result<PathBuf> {
         key.target
     );
     ensure!(!cache.to_string_lossy().contains(':'), "a library path cannot contain a colon");
-    install(cache, CHECKSUM, |prefix| {
-        let tool = ["micromamba", "mamba", "conda"].into_iter().find(|tool| is_on_path(tool));
-        let tool = tool.context("neither micromamba nor conda is installed")?;
-        println!("setup: downloading RocksDB from conda-forge with {tool} (23 MB)");
-        download(&mut Command::new(tool), prefix, LIMIT)
-    })
+    install(cache, CHECKSUM, |prefix| create("RocksDB (23 MB)", prefix, &PACKAGES))
+}
+
+/// Installs packages into the new directory `prefix`. The user sees `title`.
+pub(crate) fn create(title: &str, prefix: &Path, packages: &[&str]) -> Result<()> {
+    let tool = ["micromamba", "mamba", "conda"].into_iter().find(|tool| is_on_path(tool));
+    let tool = tool.context("neither micromamba nor conda is installed")?;
+    println!("setup: downloading {title} from conda-forge with {tool}");
+    download(&mut Command::new(tool), prefix, packages, LIMIT)
 }
 
 fn install(
@@ -76,9 +79,9 @@ fn install(
     Ok(lib)
 }
 
-fn download(tool: &mut Command, prefix: &Path, limit: Duration) -> Result<()> {
+fn download(tool: &mut Command, prefix: &Path, packages: &[&str], limit: Duration) -> Result<()> {
     tool.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
-    let ended = process::run(tool.arg("--prefix").arg(prefix).args(PACKAGES), limit)?;
+    let ended = process::run(tool.arg("--prefix").arg(prefix).args(packages), limit)?;
     let status = ended
         .status
         .with_context(|| format!("the download timed out after {}", format_duration(limit)))?;
@@ -123,7 +126,7 @@ mod tests {
             ("exec sleep 600", Duration::ZERO, "timed out"),
         ] {
             let result =
-                download(Command::new("sh").args(["-c", script]), Path::new("unused"), limit);
+                download(Command::new("sh").args(["-c", script]), Path::new("unused"), &[], limit);
             assert!(result.unwrap_err().to_string().contains(reason), "{script}");
         }
     }

@@ -17,6 +17,7 @@ mod cargo;
 mod compare;
 mod conda;
 mod console;
+mod docs;
 mod figures;
 mod fuzz;
 mod graph;
@@ -66,6 +67,8 @@ cargo xtask <verb>
 
   graph         Print the dependencies between our crates. `lint` compares them with
                 docs/graph.txt, so a new dependency shows in a diff.
+  docs          Render the manual, with search, into target/manual. Downloads mdBook with micromamba
+                or conda, unless it is installed. `--api` adds the rustdoc of the Rust SDK.
 
   demo [args]   Build the database, and run `latitude demo`. `demo --help` lists its arguments.
                 Uses the quick build, which the tests share, or the optimized one with `--release`.
@@ -129,6 +132,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         verb,
         "setup"
             | "test"
+            | "docs"
             | "demo"
             | "bench"
             | "compare"
@@ -146,6 +150,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "lint" => test::lint(),
         "fix" => test::fix(),
         "graph" => graph::print(),
+        "docs" => docs::docs(&args),
         "demo" => run::demo(&args),
         "bench" => run::bench(&args),
         "pgo" => pgo::build().map(drop),

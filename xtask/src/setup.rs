@@ -82,7 +82,7 @@ fn obtain(
 }
 
 /// Latitude's directory in the user's cache.
-fn cache_dir() -> Result<PathBuf> {
+pub(crate) fn cache_dir() -> Result<PathBuf> {
     // The XDG base directory specification requires that a relative path is ignored.
     let xdg = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
