@@ -1,6 +1,7 @@
 //! The root of the command line, and its parser.
 
 pub(crate) mod environment;
+mod groups;
 #[cfg(test)]
 mod reference;
 pub(crate) mod tips;
@@ -18,13 +19,15 @@ use crate::message;
 
 /// A geo-replicated key-value database with a consistency level for each request
 #[derive(Parser, Debug)]
-#[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(name = "latitude", version, max_term_width = HELP_WIDTH, after_help = EXAMPLES)]
 #[command(mut_subcommands(environment::without_empty_variables))]
 pub struct Cli<C: Subcommand = Command> {
     /// The command. The binary adds `start` and a few others to those of this crate.
     #[command(subcommand)]
     pub command: C,
 }
+
+const HELP_WIDTH: usize = 100;
 
 const EXAMPLES: &str = "\
 Getting started:
@@ -43,7 +46,12 @@ Run `latitude help COMMAND` for details and examples, and `latitude exit-codes` 
 /// The exit code, after printing the help or the parser's error.
 pub fn parse<C: Subcommand>() -> Result<C, Exit> {
     let words = join_receipt(std::env::args_os());
-    let matches = parse_with_url(Cli::<C>::command(), &words);
+    let mut grammar = Cli::<C>::command();
+    // The groups copy the whole grammar, and a line that names a command never shows them.
+    if words.get(1).is_none_or(|word| grammar.find_subcommand(word).is_none()) {
+        grammar = groups::with_groups(grammar);
+    }
+    let matches = parse_with_url(grammar, &words);
     match matches.and_then(|matches| Cli::<C>::from_arg_matches(&matches)) {
         Ok(cli) => Ok(cli.command),
         Err(error) => {
@@ -102,5 +110,11 @@ mod tests {
         assert!(command("latitude get k --timeout 500ms").is_ok());
         let error = command("latitude get k --timeout 10").unwrap_err().to_string();
         assert!(error.contains("like 500ms"), "{error}");
+    }
+
+    #[test]
+    fn the_error_for_a_fraction_asks_for_a_whole_number() {
+        let error = command("latitude get k --timeout 1.5s").unwrap_err().to_string();
+        assert!(error.contains("write a whole number"), "{error}");
     }
 }

@@ -95,7 +95,7 @@ impl fmt::Display for Millis {
 /// The error for an invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a duration: write a number with ms, s, m or h, like 500ms; the maximum is 24h"
+    "{0:?} is not a duration: write a whole number with ms, s, m or h, like 500ms; the maximum is 24h"
 )]
 pub struct ParseDurationError(String);
 

@@ -54,9 +54,20 @@ fn version_shows_the_commit_the_store_format_and_the_feature_level() {
 }
 
 #[test]
+fn the_help_lists_the_commands_in_groups() {
+    for help in [latitude(&["--help"]).1, latitude(&["help"]).1, latitude(&[]).2] {
+        assert!(help.contains("\n\nKeys:\n  get ") && help.contains("Options:\n  -h"), "{help}");
+        let others = help.split("\n\n").find_map(|section| section.strip_prefix("Other:\n"));
+        let lines = others.expect(&help).lines().filter(|line| !line.starts_with("   "));
+        let names: Vec<_> = lines.filter_map(|line| line.split_whitespace().next()).collect();
+        assert_eq!(names, ["completions", "exit-codes", "version"], "a command lacks a group");
+    }
+}
+
+#[test]
 fn start_is_in_the_help_in_completions_and_in_tips() {
     let (_, help, _) = latitude(&["--help"]);
-    assert!(help.contains("Commands:\n  start "), "{help}");
+    assert!(help.contains("Operating:\n  start "), "{help}");
     let (_, script, _) = latitude(&["completions", "bash"]);
     assert!(script.contains("--round-trip-max") && script.contains("--max-staleness"));
     let (_, _, err) = latitude(&["strat"]);

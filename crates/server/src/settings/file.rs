@@ -216,7 +216,11 @@ mod tests {
             ("[node]\nzone = \"a b\"\n", 2, "use 1 to 64 letters"),
             ("[limits]\ncache_size = \"256MB\"\n", 2, "KiB, MiB, GiB or TiB"),
             ("[limits]\ncache_size = -1\n", 2, "is not a size"),
-            ("[raft]\nheartbeat_interval = \"fast\"\n", 2, "write a number with ms, s, m or h"),
+            (
+                "[raft]\nheartbeat_interval = \"fast\"\n",
+                2,
+                "write a whole number with ms, s, m or h",
+            ),
             ("[log]\nlevel = \"loud\"\n", 2, "use off, error, warn"),
             ("[log]\nformat = \"xml\"\n", 2, "expected `text` or `json`"),
             ("[raft]\nread_mode = \"quorum\"\n", 2, "expected `read-index` or `lease`"),
