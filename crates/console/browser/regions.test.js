@@ -48,11 +48,21 @@ test("the cluster view has the verdict, the nodes, and the requests to all nodes
 test("a new page has the earlier requests, errors and events, and the sizes of keyspaces and ranges", async () => {
   await api("get?level=strict&key=YQ==&keyspace=nowhere");
   await assert.rejects(cluster.run("txn --if-exists missing --put missing=1"));
+  // With the three starts, these three events exceed the short list.
+  await cluster.run("admin settings --slow-request 500ms");
   page = await open(browser, ap);
   await shows(row("Requests", "causal"), /[\d.]+ m?s$/);
   await shows(region("Errors"), "KEYSPACE_UNKNOWN");
   await shows(row("Conflicts", "condition"), /^condition1/);
+  const events = region("Events").locator("tbody tr");
+  const more = region("Events").getByRole("link", { name: /^Show \d+ more$/ });
+  await more.waitFor();
+  assert.equal(await events.count(), 5);
+  await more.click();
+  await events.nth(5).waitFor();
   await shows(region("Events"), "elected leader of");
+  await region("Events").getByRole("link", { name: "Show fewer" }).click();
+  await events.nth(5).waitFor({ state: "detached" });
   await shows(row("Keyspaces", "shop"), /^shopregisterstrictautomatic3.*B/);
   await region("Keyspaces").getByRole("link", { name: "shop" }).click();
   await shows(row("Ranges", "shop"), /ap, eu, us[\d.]+ (Ki)?B\d+$/);

@@ -3,9 +3,11 @@
 import { feed } from "./api.js";
 import { h } from "./dom.js";
 import { clock, nodeList, nodeName, number } from "./format.js";
-import { card, command, empty, loaded, note, table } from "./parts.js";
+import { card, command, empty, href, loaded, note, table } from "./parts.js";
 
 const EVERY_MS = 5000;
+/** The events that a list shows until the user expands it. */
+const FIRST_EVENTS = 5;
 
 /** @param {number[]} nodes */
 const missingNote = (nodes) => nodes.length > 0 && h("p.stale", {}, `Without those of ${nodeList(nodes)}.`);
@@ -47,10 +49,15 @@ function counts(series, emptyText) {
 /**
  * @param {string} title
  * @param {"" | "slow"} kind Empty: all but slow requests.
+ * @param {Record<string, string>} parameters The view's parameters, which name the expanded lists.
  */
-export function events(title, kind) {
+export function events(title, kind, parameters) {
+  const name = kind || "events";
+  const isExpanded = parameters[name] === "more";
+  const toggle = { href: href("cluster", { ...parameters, [name]: isExpanded ? "" : "more" }) };
   const content = loaded(feed("events", { kind }, EVERY_MS), ({ events: newest, missing }) => {
-    const rows = newest.map((event) => [
+    const further = newest.length - FIRST_EVENTS;
+    const rows = (isExpanded ? newest : newest.slice(0, FIRST_EVENTS)).map((event) => [
       clock(event.unix_ms),
       nodeName(event.node),
       event.kind,
@@ -59,7 +66,8 @@ export function events(title, kind) {
     return [
       missingNote(missing),
       rows.length > 0 ? table(["Time", "Node", "Kind", "Event"], rows) : empty("There are none."),
-      rows.length > 0 && note("To list more: ", command(kind ? `admin events --kind ${kind}` : "admin events")),
+      further > 0 && note(h("a", toggle, isExpanded ? "Show fewer" : `Show ${further} more`)),
+      isExpanded && note("To list more: ", command(kind ? `admin events --kind ${kind}` : "admin events")),
     ];
   });
   return card(title, "The newest of the last hour.", content);

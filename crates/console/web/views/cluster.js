@@ -12,7 +12,8 @@ import { backups, consumers, keyspaces } from "../keyspaces.js";
 import { card, command, empty, failure, loaded, missingNodes, note, prose, table } from "../parts.js";
 import { regionsCard } from "../regions.js";
 
-export function cluster() {
+/** @param {Record<string, string>} parameters */
+export function cluster(parameters) {
   const status = feed("status");
   if (status.error?.status === 403) {
     const other = note("A user with the right to read can use the view ", h("a", { href: "#data" }, "Data"), ".");
@@ -27,8 +28,8 @@ export function cluster() {
     requests(),
     errors(),
     conflicts(),
-    events("Events", ""),
-    events("Slow requests", "slow"),
+    events("Events", "", parameters),
+    events("Slow requests", "slow", parameters),
     keyspaces(),
     backups(joined),
     consumers(joined),
