@@ -17,8 +17,9 @@
 //! Each struct holds the lower ones that it needs, and has one `start` for its tasks. A function takes the lowest struct
 //! that suffices. [`Node`] builds them all. No struct holds a higher one, so a stopped node frees its store.
 //!
-//! This is the only crate of the database that spawns tasks. Time, network, disk and randomness come in through
-//! [`Ports`]. A simulation replaces those, and runs the same code otherwise.
+//! This crate spawns a node's tasks, except those in `latitude-consensus`: Raft's own, and the installation of a
+//! snapshot. Time, network, disk and randomness come in through [`Ports`]. A simulation replaces those, and runs the
+//! same code otherwise.
 //!
 //! Waits go in one direction: a request waits for its range's proposer or read round, those wait for Raft, and Raft waits
 //! for the disk and for peers. Nothing waits for a request.
