@@ -3,8 +3,8 @@
 //! The `console` blocks of a page run in order in one bash, in an empty directory, with `latitude` on the path.
 //! Each page starts its own nodes. Use an `sh` block for commands that cannot run here.
 //!
-//! - A command starts with `$ ` and continues after a trailing `\`. It must exit with 0, so write an expected
-//!   failure as `latitude get nothing; echo $?`.
+//! - A command starts with `$ ` and continues after a trailing `\`, or from `<<'EOF'` to `EOF`. It must exit with
+//!   0, so write an expected failure as `latitude get nothing; echo $?`.
 //! - The lines up to the next command are its whole output, stdout and stderr together.
 //! - A command that ends in `&` starts a node, and its output is not compared. The test waits until the node
 //!   listens, and kills it at the end of the page.

@@ -34,7 +34,7 @@ pub(super) fn steps(lines: &[&str]) -> Result<Vec<Step>> {
             let step = steps.last_mut().filter(|step| step.output.end == index);
             let step =
                 step.with_context(|| format!("line {line}: a block must start with `$ `"))?;
-            if step.command.ends_with('\\') {
+            if continues(&step.command) {
                 step.command = format!("{}\n{text}", step.command);
                 step.output.start = line;
             }
@@ -43,6 +43,19 @@ pub(super) fn steps(lines: &[&str]) -> Result<Vec<Step>> {
     }
     ensure!(!in_block, "the last console block is not closed");
     Ok(steps)
+}
+
+/// Whether the next line belongs to the command: after a backslash, or within a here-document.
+fn continues(command: &str) -> bool {
+    command.ends_with('\\') || (command.contains("<<'EOF'") && !command.ends_with("\nEOF"))
+}
+
+#[test]
+fn a_here_document_is_part_of_its_command() -> Result<()> {
+    let lines = [OPEN, "$ cat <<'EOF'", "a", "EOF", "a", CLOSE];
+    let command = "cat <<'EOF'\na\nEOF".to_owned();
+    assert_eq!(steps(&lines)?, [Step { line: 2, command, output: 4..5 }]);
+    Ok(())
 }
 
 #[test]
