@@ -187,8 +187,10 @@ fn overload(rows: &Rows) -> Result<String> {
     let Rows(phases) = rows.select(json!({ "kind": "overload" }))?;
     let pointers =
         ["/phase", "/offered_to_capacity", RATE, P99, "/elections", "/locks_lost", "/errors"];
-    let header = "phase | offered, times the capacity | successful per second | 99th percentile, ms | elections | locks lost | failed";
+    let header = "phase | offered, times the first rate | successful per second | 99th percentile, ms | elections | locks lost | failed";
     let table = table(header, phases.iter().map(|phase| cells(phase, &pointers)));
+    // More requests in flight can give a higher rate, so the benchmark's name for this phase would mislead.
+    let table = table.replace("| capacity |", "| 512 in flight |");
     Ok(match phases.last().and_then(|phase| phase["normal_after_seconds"].as_u64()) {
         Some(seconds) => format!("{table}\nLatency was normal {seconds} s after the overload.\n"),
         None => format!("{table}\nLatency did not return to normal within the last phase.\n"),
