@@ -84,6 +84,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is nearly full"
           description: "Reads go on. Make room on the disk."
+      - alert: LatitudeKeyspaceNearlyFull
+        expr: max by (job, keyspace) (latitude_keyspace_size_bytes / latitude_keyspace_max_size_bytes) >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The keyspace {{ $labels.keyspace }} is at {{ $value | humanizePercentage }} of its size limit"
+          description: "Above the limit, it rejects writes that add data. Delete keys, or raise its --max-size."
+      - alert: LatitudeKeyspaceFull
+        expr: max by (job, keyspace) (latitude_keyspace_size_bytes / latitude_keyspace_max_size_bytes) > 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The keyspace {{ $labels.keyspace }} rejects writes: it is above its size limit"
+          description: "Reads and deletes work. Delete keys, or raise its --max-size."
       - alert: LatitudeDiskFillsUp
         expr: predict_linear(latitude_store_free_bytes[6h], 24 * 3600) < 0
         for: 1h

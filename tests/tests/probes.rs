@@ -57,6 +57,10 @@ async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()
     a_node_in_no_cluster_lives_and_is_not_ready(&outside).await?;
     outside.stop().await?;
     add_a_backup_and_a_consumer(&node).await?;
+    let (name, max_size_bytes) = ("default".into(), Some(1 << 30));
+    let limit =
+        latitude_client::wire::AlterKeyspaceRequest { name, max_size_bytes, ..Default::default() };
+    node.client().admin().alter_keyspace(limit).await?;
     let peer = start("peer", &["--join", &node.address().to_string()])?;
     documented_metrics_are_exported(&node).await?;
     metrics_come_in_the_accepted_format(&node).await?;

@@ -206,6 +206,7 @@ impl Failure {
                 "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
                  --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"
             }
+            Reason::ValueTooLarge if is_keyspace_full(error) => return None,
             Reason::ValueTooLarge => {
                 "raise the limit, up to 8 MiB, with `latitude admin keyspace set NAME --value-limit 8MiB`"
             }
@@ -239,6 +240,11 @@ impl Failure {
         };
         Some(hint.to_string())
     }
+}
+
+/// Whether a write failed because its keyspace is above its size limit. The message has the remedy.
+pub(crate) fn is_keyspace_full(error: &Error) -> bool {
+    error.reason == Reason::ValueTooLarge && error.message.contains("--max-size")
 }
 
 fn is_about_tls(message: &str) -> bool {

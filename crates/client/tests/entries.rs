@@ -83,6 +83,8 @@ async fn an_old_node_receives_none_of_the_new_requests() {
     assert_rejected(client.admin().create_keyspace(grouped).await, Reason::NotEnabled);
     let expiring = wire::AlterKeyspaceRequest { default_ttl_ms: Some(9), ..Default::default() };
     assert_rejected(client.admin().alter_keyspace(expiring).await, Reason::NotEnabled);
+    let limited = wire::AlterKeyspaceRequest { max_size_bytes: Some(9), ..Default::default() };
+    assert_rejected(client.admin().alter_keyspace(limited).await, Reason::NotEnabled);
     assert_eq!((cluster.seen().len(), cluster.take_admin_calls()), (0, vec![]));
 
     client.admin().create_keyspace(Default::default()).await.unwrap();

@@ -152,6 +152,9 @@ impl Directory {
                 group_separator: separator.cloned().unwrap_or_default(),
                 keep_deletes: duration(key::keep_deletes(keyspace.id)),
                 uncompressed: self.text_row(&key::uncompressed(keyspace.id)).is_some(),
+                max_size: self
+                    .text_row(&key::max_size(keyspace.id))
+                    .and_then(|text| text.parse().ok()),
             };
         }
         // A dropped keyspace loses its options.

@@ -1,5 +1,5 @@
-//! The settings of a keyspace for expiry, groups, watches and links. Each is a row of its own, because the layout of
-//! a keyspace's record is fixed.
+//! The settings of a keyspace for expiry, groups, watches, links and size. Each is a row of its own, because the layout
+//! of a keyspace's record is fixed.
 
 use std::time::Duration;
 
@@ -14,6 +14,8 @@ pub struct KeyspaceOptions {
     pub keep_deletes: Option<Duration>,
     /// Nodes send the keyspace's data to each other without compression.
     pub uncompressed: bool,
+    /// The size in bytes above which nodes reject writes that add data.
+    pub max_size: Option<u64>,
 }
 
 impl KeyspaceOptions {

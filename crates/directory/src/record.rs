@@ -135,6 +135,11 @@ pub mod key {
         make(NEXT, &format!("uncompressed/{:010}", keyspace.0))
     }
 
+    /// The key of a keyspace's size limit: decimal bytes.
+    pub fn max_size(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("max-size/{:010}", keyspace.0))
+    }
+
     pub(crate) const USER: &str = "next/user/";
     pub(crate) const ROLE: &str = "next/role/";
 

@@ -8,6 +8,7 @@
 //! | [`failover`], [`balancer`] | every node | replace lost leaders early, and spread leaderships |
 //! | [`controller`] | a range's leader | changes the range's members to match its record |
 //! | [`loads`], [`split`] | a range's leader | split large and hot ranges, and finish interrupted splits |
+//! | [`sizes`] | a range's leader | measures the keyspaces that have a size limit |
 //! | [`planner`] | the meta range's leader | decides which replicas move |
 //!
 //! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there,
@@ -32,6 +33,7 @@ pub(crate) mod planner;
 pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod recovery;
+mod sizes;
 pub(crate) mod split;
 pub(crate) mod table_removal;
 pub(crate) mod upgrade;
@@ -60,6 +62,7 @@ pub(crate) struct Control {
     pub(crate) progress: Mutex<BTreeMap<RangeId, String>>,
     /// The latest health reports.
     health_cache: HealthCache,
+    counts: sizes::Counts,
 }
 
 impl Control {
@@ -72,6 +75,7 @@ impl Control {
             kv: Arc::clone(kv),
             progress: Mutex::default(),
             health_cache: HealthCache::default(),
+            counts: sizes::Counts::default(),
         }
     }
 

@@ -23,6 +23,7 @@ pub(crate) mod quarantine;
 pub(crate) mod quiescence;
 mod scrub;
 pub(crate) mod single_flight;
+pub(crate) mod sizes;
 pub(crate) mod stored;
 mod tasks;
 
@@ -57,6 +58,7 @@ pub(crate) struct Replicas {
     pub(crate) awaited_ranges: Mutex<BTreeSet<RangeId>>,
     /// A description of each copy of the store that the removal of a damaged table has left.
     pub(crate) store_copies: Mutex<Vec<String>>,
+    pub(crate) sizes: sizes::KeyspaceSizes,
     /// The last report of the store's scrub.
     pub(crate) scrub: Mutex<Report>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
@@ -85,6 +87,7 @@ impl Replicas {
             quarantined: Mutex::default(),
             awaited_ranges: Mutex::default(),
             store_copies: Mutex::default(),
+            sizes: Default::default(),
             scrub: Mutex::default(),
             reconcile: Notify::new(),
             changes: Changes::default(),

@@ -121,6 +121,11 @@ impl ValueRow {
         self.content != Content::Deleted
     }
 
+    /// The bytes of the value, or of all its elements.
+    pub fn value_len(&self) -> usize {
+        size(&self.content)
+    }
+
     /// The state in the form in which it is merged.
     pub fn state(&self) -> State {
         State { version: Some(self.version), content: self.content.clone() }

@@ -68,6 +68,10 @@ impl Rows {
             (key::keep_deletes(record.id), options.keep_deletes.map(ms)),
             (key::uncompressed(record.id), options.uncompressed.then(|| b"true".to_vec())),
             (key::group_separator(record.id), separator),
+            (
+                key::max_size(record.id),
+                options.max_size.map(|bytes| bytes.to_string().into_bytes()),
+            ),
         ];
         for (key, value) in settings {
             value.into_iter().for_each(|value| self.put(key.clone(), value));

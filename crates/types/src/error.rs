@@ -84,8 +84,8 @@ reasons! {
     KeyEmpty = "KEY_EMPTY", Invalid;
     /// The key is longer than 4096 bytes.
     KeyTooLong = "KEY_TOO_LONG", Invalid;
-    /// A value exceeds the keyspace's limit, the key has reached its size limit, or a command or reply
-    /// exceeds the maximum message size.
+    /// A value exceeds the keyspace's limit, the key or the keyspace has reached its size limit, or a command or
+    /// reply exceeds the maximum message size.
     ValueTooLarge = "VALUE_TOO_LARGE", Invalid;
     /// The level is not one of the four consistency levels.
     LevelUnknown = "LEVEL_UNKNOWN", Invalid;

@@ -7,6 +7,7 @@ mod history;
 mod keyspaces;
 mod restores;
 mod salvage;
+mod settings;
 mod slow;
 mod transactions;
 

@@ -217,6 +217,7 @@ async fn saved_keyspaces(
             group_separator: settings.group_separator.into(),
             keep_deletes: time(settings.keep_deletes_ms),
             uncompressed: settings.compress == Some(false),
+            max_size: Some(settings.max_size_bytes).filter(|bytes| *bytes != 0),
         };
         let level = Option::<Level>::from_wire(settings.default_level).ok().flatten();
         let default_level = level.unwrap_or(Level::DEFAULT);

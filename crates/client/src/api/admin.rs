@@ -15,7 +15,7 @@ use tonic::{Response, Status};
 
 use crate::api::client::{Client, IntoRead};
 use crate::model::answer::unexpected_reply;
-use crate::net::feature::{EDITS_LEVEL, VERSIONS_LEVEL, not_enabled};
+use crate::net::feature::{EDITS_LEVEL, SIZES_LEVEL, VERSIONS_LEVEL, not_enabled};
 use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::transport::Channel;
@@ -63,6 +63,11 @@ impl Admin {
     /// A client for a call that may set a default TTL, a group separator or the time to keep deletes.
     fn for_keyspace_options(&self, are_set: bool) -> Self {
         let feature = are_set.then_some(("default TTLs, groups and kept deletes", VERSIONS_LEVEL));
+        Self { client: self.client.clone(), feature }
+    }
+
+    fn for_size_limit(&self, bytes: u64) -> Self {
+        let feature = (bytes != 0).then_some(("size limits", SIZES_LEVEL)).or(self.feature);
         Self { client: self.client.clone(), feature }
     }
 
@@ -115,6 +120,7 @@ impl Admin {
         let this = self.for_keyspace_options(
             default_ttl_ms != 0 || keep_deletes_ms != 0 || !request.group_separator.is_empty(),
         );
+        let this = this.for_size_limit(request.max_size_bytes);
         let reply = this.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.create_keyspace(request).await })
         });
@@ -333,8 +339,9 @@ impl Admin {
     /// Fails if a keyspace with these settings could not be created, unless the only reason is that it exists.
     #[doc(hidden)]
     pub async fn check_keyspace(&self, settings: v1::CreateKeyspaceRequest) -> Result<()> {
+        let this = self.for_size_limit(settings.max_size_bytes);
         let request = v1::ExportKeyspacesRequest { check: Some(settings) };
-        let reply = self.read(request, |mut admin, request| {
+        let reply = this.read(request, |mut admin, request| {
             Box::pin(async move { admin.export_keyspaces(request).await })
         });
         reply.await.map(drop)
@@ -398,6 +405,7 @@ impl Admin {
         let name = request.name.clone();
         let this =
             self.for_keyspace_options(request.default_ttl_ms.or(request.keep_deletes_ms).is_some());
+        let this = this.for_size_limit(request.max_size_bytes.unwrap_or(0));
         let reply = this.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.alter_keyspace(request).await })
         });

@@ -17,6 +17,9 @@ pub(crate) const EDITS_LEVEL: u32 = 6;
 /// The feature level that has scans in transactions.
 const SCANS_LEVEL: u32 = 7;
 
+/// The feature level that has size limits of keyspaces.
+pub(crate) const SIZES_LEVEL: u32 = 8;
+
 /// Returns the name of a feature that a command uses, and that a node with this feature level lacks.
 pub(crate) fn missing(command: &v1::Command, level: u32) -> Option<&'static str> {
     if level < SCANS_LEVEL && has_span_condition(command) {

@@ -58,6 +58,7 @@ pub(super) fn settings(
         group_separator: status.group_separator,
         keep_deletes_ms: status.keep_deletes_ms,
         compress: record.options.uncompressed.then_some(false),
+        max_size_bytes: status.max_size_bytes,
         homes: directory.homes(record.id).iter().map(homes::to_wire).collect(),
     }
 }

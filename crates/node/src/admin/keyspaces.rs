@@ -25,7 +25,6 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use self::placement::{lead_from_best_region, nodes_with_load, place_on_live};
-use crate::cluster::Cluster;
 use crate::control::records::first_generation;
 use crate::kv::meta::{self, Record, allocate};
 use crate::kv::probe::wait_until_served;
@@ -62,6 +61,7 @@ pub(crate) async fn plan_keyspace(
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
     let options = options::of_new(request)?;
+    options::check_max_size(kv, request.max_size_bytes)?;
     let homes = homes::of_new(cluster, &request.homes, &options)?;
     let points = homes::with_bounds(between_groups(&split_at(request)?, &options), &homes);
     let policy = match request.place.as_slice() {
@@ -154,6 +154,7 @@ pub(crate) async fn alter_keyspace(
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.keyspace(&request.name, None)?;
     let options = options::altered(&known.options, &request)?;
+    options::check_max_size(kv, request.max_size_bytes.unwrap_or(0))?;
     let mut changed = KeyspaceRecord::clone(known);
     if let Some(place) = request.place {
         changed.place = place.regions.into_iter().map(from_wire).collect();
@@ -237,14 +238,13 @@ pub(crate) async fn drop_keyspace(
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
 
-pub(crate) fn list_keyspaces(cluster: &Cluster) -> Result<v1::ListKeyspacesReply, Error> {
-    let directory = cluster.catalog.current();
-    Ok(v1::ListKeyspacesReply {
-        keyspaces: directory
-            .keyspaces()
-            .map(|keyspace| keyspace_status(&cluster.catalog.current(), keyspace))
-            .collect(),
-    })
+pub(crate) fn list_keyspaces(kv: &Kv) -> Result<v1::ListKeyspacesReply, Error> {
+    let directory = kv.cluster.catalog.current();
+    let keyspaces = directory.keyspaces().map(|keyspace| v1::KeyspaceStatus {
+        size_bytes: kv.replicas.sizes.usage(keyspace).map(|usage| usage.bytes),
+        ..keyspace_status(&directory, keyspace)
+    });
+    Ok(v1::ListKeyspacesReply { keyspaces: keyspaces.collect() })
 }
 
 pub(super) fn keyspace_status(
@@ -269,6 +269,8 @@ pub(super) fn keyspace_status(
         group_separator: Bytes::copy_from_slice(&record.options.group_separator),
         keep_deletes_ms: ms(record.options.keep_deletes),
         compress: Some(!record.options.uncompressed),
+        max_size_bytes: record.options.max_size.unwrap_or(0),
+        size_bytes: None,
     }
 }
 

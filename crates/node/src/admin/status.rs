@@ -61,6 +61,7 @@ pub(crate) fn status(
             .into_iter()
             .chain(super::survival::warnings(&replicas.cluster.catalog.current()))
             .chain(replicas.cluster.peers.excluded_relays_warning())
+            .chain(replicas.sizes.warnings(&replicas.cluster.catalog.current()))
             .chain(kv.and_then(late_expiry))
             .chain(kv.and_then(blocked_expiry))
             .chain(kv.and_then(failed_causal_read))

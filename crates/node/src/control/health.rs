@@ -195,7 +195,7 @@ pub(crate) async fn poll_peers(replicas: &Replicas) -> BTreeMap<NodeId, HealthRe
     reports
 }
 
-/// Polls the other nodes for damage, disk space, write limits and newer directories until the node stops.
+/// Polls the other nodes for damage, disk space, write limits, sizes and newer directories until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
     loop {
         sleep(POLL_INTERVAL).await;
@@ -208,6 +208,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             control.cluster.peers.on_health_report(*node, report);
         }
         control.host.throttle.on_reports(&reports);
+        super::sizes::refresh(&control, &reports);
         observe_directories(&control, &reports);
         *control.health_cache.polled.lock() = reports;
     }

@@ -63,14 +63,20 @@ pub(crate) async fn enable(kv: &Kv, deadline: Instant) -> Result<(), Error> {
 pub(crate) fn check_operation(cluster: &Cluster, command: &v1::Command) -> Result<(), Error> {
     let of_moment = command.moment.as_ref().map(|_| ("reads at a moment", RELEASE_0_5_LEVEL));
     match of_moment.or_else(|| command.operation.as_ref().and_then(needed_level)) {
-        Some((feature, level)) if cluster.catalog.current().enabled_level() < level => {
-            let message = format!(
-                "{feature} need feature level {level}: upgrade all nodes, and run `latitude admin upgrade finish`"
-            );
-            Err(Error::new(Reason::NotEnabled, message))
-        }
-        _ => Ok(()),
+        Some((feature, level)) => check_level(cluster, feature, level),
+        None => Ok(()),
     }
+}
+
+/// Rejects a feature, which is named in the plural, until its level is enabled.
+pub(crate) fn check_level(cluster: &Cluster, feature: &str, level: u32) -> Result<(), Error> {
+    if cluster.catalog.current().enabled_level() >= level {
+        return Ok(());
+    }
+    let message = format!(
+        "{feature} need feature level {level}: upgrade all nodes, and run `latitude admin upgrade finish`"
+    );
+    Err(Error::new(Reason::NotEnabled, message))
 }
 
 /// The newest feature that an operation uses, with its level.

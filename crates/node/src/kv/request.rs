@@ -178,6 +178,14 @@ impl Operation {
         if let Self::Write { transaction, .. } = self { transaction.as_deref() } else { None }
     }
 
+    /// Whether it is a write that may add data. For a transaction, only its writes in this range count.
+    pub(crate) fn adds_data(&self) -> bool {
+        match self.transaction() {
+            Some(part) => part.writes.iter().any(|write| !write.op.traits().frees_space),
+            None => self.as_write().is_some_and(|(_, op, _)| !op.traits().frees_space),
+        }
+    }
+
     /// The extensions with which a write is stored.
     pub(crate) fn extensions(&self) -> Vec<Extension> {
         let transaction = self.transaction().map(Extension::transaction);

@@ -19,7 +19,7 @@ use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Ti
 
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
-use crate::kv::request::WriteId;
+use crate::kv::request::{Operation, WriteId};
 use crate::kv::serve::Serving;
 use crate::kv::write_ids::OwnId;
 
@@ -48,12 +48,13 @@ impl<'a> Serving<'a> {
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));
         };
-        may_write(&kv.cluster, handle.id(), op)?;
+        may_write(&kv.cluster, handle.id(), &request.operation)?;
+        self.check_size_limit(kind)?;
         self.check_ack_replicas()?;
         if kv.host.throttle.is_active() {
             // Boxed, so that this rare path does not enlarge the future of every command.
             Box::pin(self.throttle(kind, key, op)).await?;
-            may_write(&kv.cluster, handle.id(), op)?;
+            may_write(&kv.cluster, handle.id(), &request.operation)?;
         }
         let (id, own_id) = match request.id {
             Some(id) => (id, None),
@@ -64,12 +65,24 @@ impl<'a> Serving<'a> {
         };
         Ok(Accepted { key, op, context, id, _own_id: own_id })
     }
+
+    /// Rejects a write that adds data to a keyspace above its size limit.
+    fn check_size_limit(&self, kind: OperationKind) -> Result<(), Error> {
+        let Self { kv, handle, request, .. } = *self;
+        let (sizes, keyspace) = (&kv.replicas.sizes, handle.record.keyspace);
+        // The error is final, so a follower leaves a log write to the leader, whose size may be newer.
+        let is_redirected = || kind == OperationKind::Log && !handle.leads();
+        if !sizes.was_full(keyspace) || !request.operation.adds_data() || is_redirected() {
+            return Ok(());
+        }
+        sizes.refusal(&kv.cluster, keyspace).map_or(Ok(()), Err)
+    }
 }
 
 /// Rejects a write if the disk is full or the clock is out of sync.
-fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
+fn may_write(cluster: &Cluster, range: RangeId, write: &Operation) -> Result<(), Error> {
     // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
-    if cluster.host.is_disk_full() && range != RangeId::META && !op.traits().frees_space {
+    if cluster.host.is_disk_full() && range != RangeId::META && write.adds_data() {
         Mark::DiskFull.hit();
         return Err(Error::new(
             Reason::DiskFull,

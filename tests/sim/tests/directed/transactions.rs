@@ -4,6 +4,7 @@ mod cuts;
 mod folds;
 mod hot_counter;
 mod retries;
+mod room;
 mod spans;
 mod walks;
 

@@ -23,7 +23,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::level;
 use crate::output::table::{print_all, table, yes};
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, human};
 use crate::text::one_line;
 use crate::units::{ByteCount, Lifetime};
 
@@ -100,6 +100,9 @@ pub(crate) struct CreateKeyspaceArgs {
     /// The maximum size of a value, up to 8MiB [default: 1MiB]
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
+    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that add data fail
+    #[arg(long, value_name = "BYTES", value_parser = bytes_or_none)]
+    max_size: Option<u64>,
     /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
     /// requests) or `none`
     #[arg(long, value_name = "REGION")]
@@ -133,6 +136,16 @@ struct LifetimeArgs {
 
 fn ms_or_none(text: &str) -> Result<u64, String> {
     if text == "none" { Ok(0) } else { text.parse().map(Lifetime::ms) }
+}
+
+/// Parses a size limit. 0 stands for `none`.
+fn bytes_or_none(text: &str) -> Result<u64, String> {
+    match text.parse::<ByteCount>() {
+        _ if text == "none" => Ok(0),
+        Ok(ByteCount(0)) => Err("the limit must be above 0: write `none` for no limit".into()),
+        Ok(ByteCount(bytes)) => Ok(bytes),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// The type of a keyspace's values.
@@ -174,6 +187,9 @@ pub(crate) struct SetKeyspaceArgs {
     /// The maximum size of a value, up to 8MiB. Existing larger values are kept
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
+    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that add data fail
+    #[arg(long, value_name = "BYTES", value_parser = bytes_or_none)]
+    max_size: Option<u64>,
     /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
     /// requests) or `none`
     #[arg(long, value_name = "REGION")]
@@ -272,6 +288,7 @@ fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Fai
         group_separator: args.group.unwrap_or_default().into(),
         keep_deletes_ms: args.lifetimes.keep_deletes.unwrap_or(0),
         homes: Vec::new(),
+        max_size_bytes: args.max_size.unwrap_or(0),
     })
 }
 
@@ -287,6 +304,7 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
         compress: args.compress,
         default_ttl_ms: args.lifetimes.ttl,
         keep_deletes_ms: args.lifetimes.keep_deletes,
+        max_size_bytes: args.max_size,
     })
 }
 
@@ -338,6 +356,16 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
         group(keyspace).map(|separator| format!("group \"{separator}\"")),
         duration("keep deletes", keyspace.keep_deletes_ms),
         (keyspace.compress == Some(false)).then(|| "compress: no".to_string()),
+        keyspace.size_bytes.map(|bytes| match bytes {
+            0 => "size 0".to_string(),
+            _ => format!("size {}", human::size(bytes)),
+        }),
+        (keyspace.max_size_bytes > 0)
+            .then(|| format!("max size {}", ByteCount(keyspace.max_size_bytes))),
+        keyspace
+            .size_bytes
+            .filter(|bytes| *bytes > keyspace.max_size_bytes)
+            .map(|_| "full".to_string()),
     ];
     let settings: Vec<String> = settings.into_iter().flatten().collect();
     (!settings.is_empty()).then(|| format!("\n{}: {}", keyspace.name, settings.join(", ")))
@@ -376,6 +404,8 @@ pub fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
         "default_ttl_ms": (keyspace.default_ttl_ms > 0).then_some(keyspace.default_ttl_ms),
         "group_separator": group(keyspace),
         "keep_deletes_ms": (keyspace.keep_deletes_ms > 0).then_some(keyspace.keep_deletes_ms),
+        "max_size_bytes": (keyspace.max_size_bytes > 0).then_some(keyspace.max_size_bytes),
+        "size_bytes": keyspace.size_bytes,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Creates the keyspaces of a restore, or takes over empty ones.
 //!
-//! During the restore, a keyspace has no default TTL and the largest value limit. Its rows may be older than those
-//! settings.
+//! During the restore, a keyspace has no default TTL, no size limit and the largest value limit. Its rows may be older
+//! than those settings.
 
 use std::time::Duration;
 
@@ -84,8 +84,12 @@ pub(super) async fn prepare(
     wanted: &CreateKeyspaceRequest,
 ) -> Result<State, Failure> {
     let admin = client.admin();
-    let relaxed =
-        CreateKeyspaceRequest { value_len_max: VALUE_LEN_MAX, default_ttl_ms: 0, ..wanted.clone() };
+    let relaxed = CreateKeyspaceRequest {
+        value_len_max: VALUE_LEN_MAX,
+        default_ttl_ms: 0,
+        max_size_bytes: 0,
+        ..wanted.clone()
+    };
     let refused = |error| refusal(wanted, error);
     let keyspace_id = match check(client, job, wanted).await? {
         Found::Begun(state) => return Ok(state),
@@ -150,5 +154,6 @@ fn alteration(settings: CreateKeyspaceRequest) -> AlterKeyspaceRequest {
         default_ttl_ms: Some(settings.default_ttl_ms),
         keep_deletes_ms: Some(settings.keep_deletes_ms),
         compress: settings.compress,
+        max_size_bytes: Some(settings.max_size_bytes),
     }
 }

@@ -19,7 +19,7 @@ use super::job::State;
 use super::load;
 use crate::commands::import::window::Window;
 use crate::commands::import::write::{Writer, time_until};
-use crate::failure::Failure;
+use crate::failure::{Failure, is_keyspace_full};
 use crate::rows::{Row, Value, ValueType};
 
 /// How long a node may take to learn a keyspace's new value limit.
@@ -147,7 +147,9 @@ impl Replay {
                 let damage = || latitude_backup::Error::from(Damage { file: file.into(), problem });
                 let value = value_of(record, self.value_type).ok_or_else(damage)?;
                 match self.put(Row { key: key.clone(), value, expires_at }).await {
-                    Err(error) if error.reason == Reason::ValueTooLarge => {
+                    Err(error)
+                        if error.reason == Reason::ValueTooLarge && !is_keyspace_full(&error) =>
+                    {
                         incomplete.borrow_mut().insert(key.into());
                         Ok(())
                     }

@@ -1,10 +1,10 @@
-//! A keyspace's default TTL, group separator, time to keep deletes and compression. They are separate rows.
+//! A keyspace's default TTL, group separator, time to keep deletes, compression and size limit. They are separate rows.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{KeyspaceOptions, key};
+use latitude_directory::{KeyspaceOptions, RELEASE_0_5_LEVEL, key};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, KeyspaceId, Outcome};
 use tokio::time::Instant;
@@ -31,6 +31,7 @@ pub(super) fn of_new(request: &v1::CreateKeyspaceRequest) -> Result<KeyspaceOpti
         group_separator: separator.to_vec(),
         keep_deletes: keep_deletes(request.keep_deletes_ms)?,
         uncompressed: request.compress == Some(false),
+        max_size: max_size(request.max_size_bytes),
     })
 }
 
@@ -44,7 +45,20 @@ pub(super) fn altered(
         group_separator: known.group_separator.clone(),
         keep_deletes: request.keep_deletes_ms.map_or(Ok(known.keep_deletes), keep_deletes)?,
         uncompressed: request.compress.map_or(known.uncompressed, |compress| !compress),
+        max_size: request.max_size_bytes.map_or(known.max_size, max_size),
     })
+}
+
+fn max_size(bytes: u64) -> Option<u64> {
+    (bytes != 0).then_some(bytes)
+}
+
+/// Rejects a size limit while an older node may run, because that would neither report sizes nor enforce the limit.
+pub(super) fn check_max_size(kv: &Kv, bytes: u64) -> Result<(), Error> {
+    match bytes {
+        0 => Ok(()),
+        _ => features::check_level(&kv.cluster, "size limits", RELEASE_0_5_LEVEL),
+    }
 }
 
 fn default_ttl(ms: u64) -> Result<Option<Duration>, Error> {
@@ -92,7 +106,7 @@ pub(super) async fn write(
 }
 
 /// The key of each option, and its value if it is set.
-fn rows(keyspace: KeyspaceId, options: &KeyspaceOptions) -> [(Key, Option<Bytes>); 4] {
+fn rows(keyspace: KeyspaceId, options: &KeyspaceOptions) -> [(Key, Option<Bytes>); 5] {
     let decimal = |time: Option<Duration>| time.map(|time| time.as_millis().to_string().into());
     let separator = Bytes::copy_from_slice(&options.group_separator);
     [
@@ -100,5 +114,6 @@ fn rows(keyspace: KeyspaceId, options: &KeyspaceOptions) -> [(Key, Option<Bytes>
         (key::group_separator(keyspace), (!separator.is_empty()).then_some(separator)),
         (key::keep_deletes(keyspace), decimal(options.keep_deletes)),
         (key::uncompressed(keyspace), options.uncompressed.then(|| "true".into())),
+        (key::max_size(keyspace), options.max_size.map(|bytes| bytes.to_string().into())),
     ]
 }

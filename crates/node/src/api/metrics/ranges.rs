@@ -16,6 +16,8 @@ type Labels = Vec<(&'static str, String)>;
 #[derive(Default)]
 pub(super) struct Ranges {
     bytes: Family<Labels, Gauge>,
+    size: Family<Labels, Gauge>,
+    max_size: Family<Labels, Gauge>,
     requests: Family<Labels, Counter>,
     lag: Family<Labels, Gauge>,
 }
@@ -27,6 +29,16 @@ impl Ranges {
             "keyspace_bytes",
             "Approximate size on disk of this node's replicas of a keyspace",
             ranges.bytes.clone(),
+        );
+        registry.register(
+            "keyspace_size_bytes",
+            "The size that counts towards a keyspace's limit",
+            ranges.size.clone(),
+        );
+        registry.register(
+            "keyspace_max_size_bytes",
+            "The size limit of a keyspace",
+            ranges.max_size.clone(),
         );
         registry.register(
             "keyspace_requests",
@@ -54,11 +66,19 @@ impl Ranges {
             self.lag.get_or_create(&vec![("peer", peer.to_string())]).set(lag as i64);
         }
         self.bytes.clear();
+        self.size.clear();
+        self.max_size.clear();
         self.requests.clear();
         for keyspace in kv.cluster.catalog.current().keyspaces() {
             let name = ("keyspace", keyspace.name.clone());
             let bytes = sizes.get(&keyspace.id).copied().unwrap_or(0);
             self.bytes.get_or_create(&vec![name.clone()]).set(bytes as i64);
+            if let Some(limit) = keyspace.options.max_size {
+                let labels = vec![name.clone()];
+                let size = kv.replicas.sizes.usage(keyspace).map_or(0, |usage| usage.bytes);
+                self.size.get_or_create(&labels).set(size as i64);
+                self.max_size.get_or_create(&labels).set(i64::try_from(limit).unwrap_or(i64::MAX));
+            }
             for (kind, is_write) in [("read", false), ("write", true)] {
                 let count = kv.host.metrics.keyspaces.get(keyspace.id, is_write);
                 self.requests

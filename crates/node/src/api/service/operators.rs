@@ -169,7 +169,7 @@ impl Admin for Services {
         _request: Request<v1::ListKeyspacesRequest>,
     ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
         let control = self.joined().await?;
-        keyspaces::list_keyspaces(&control.cluster).map(Response::new).map_err(status)
+        keyspaces::list_keyspaces(&control.kv).map(Response::new).map_err(status)
     }
 
     async fn drop_keyspace(

@@ -27,6 +27,7 @@ pub(super) fn with_options(value_type: ValueType) -> KeyspaceRecord {
         group_separator: b"/".into(),
         keep_deletes: None,
         uncompressed: false,
+        max_size: None,
     };
     KeyspaceRecord { log_only: true, options, ..keyspace(value_type) }
 }

@@ -1,0 +1,143 @@
+//! The last known size of each keyspace that has a size limit.
+//!
+//! Leaders report the sizes of their ranges, and every node sums them. A write never waits for a report: an
+//! unreachable range keeps its last size, and one without a report counts as empty.
+
+use std::collections::BTreeMap;
+
+use latitude_directory::{Directory, KeyspaceRecord};
+use latitude_rpc::pb::peer::RangeSize;
+use latitude_types::{Error, KeySpan, KeyspaceId, Reason};
+use parking_lot::{Mutex, RwLock};
+
+use crate::cluster::Cluster;
+
+/// A keyspace is near its limit from this percentage on.
+const NEAR_PERCENT: u128 = 80;
+
+/// The size of one copy of a keyspace, and its limit.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    /// The size that counts towards the limit.
+    pub(crate) bytes: u64,
+    disk_bytes: u64,
+    limit: u64,
+}
+
+impl Usage {
+    pub(crate) fn is_full(self) -> bool {
+        self.bytes > self.limit
+    }
+
+    /// Whether the keyspace is near its limit if deleted and replaced rows count too.
+    pub(crate) fn is_near_on_disk(self) -> bool {
+        self.is_near(self.disk_bytes)
+    }
+
+    fn is_near(self, bytes: u64) -> bool {
+        u128::from(bytes) * 100 >= u128::from(self.limit) * NEAR_PERCENT
+    }
+
+    /// The text of the warning and of the error. The command line recognizes that error by the flag.
+    fn describe(self, name: &str) -> String {
+        let (state, effect) = match self.is_full() {
+            true => ("full", ", so it rejects writes that add data"),
+            false => ("nearly full", ""),
+        };
+        format!(
+            "the keyspace {name:?} is {state}, with {} of {} bytes{effect}: delete keys, or raise the limit with \
+             `latitude admin keyspace set {name} --max-size BYTES`",
+            self.bytes, self.limit
+        )
+    }
+}
+
+/// The reported sizes, and their sums.
+#[derive(Default)]
+pub(crate) struct KeyspaceSizes {
+    /// The part of this node's health report.
+    pub(crate) own: Mutex<Vec<RangeSize>>,
+    /// The newest report, by the id of its range.
+    ranges: Mutex<BTreeMap<u64, RangeSize>>,
+    sums: RwLock<BTreeMap<KeyspaceId, Usage>>,
+}
+
+impl KeyspaceSizes {
+    /// Merges reports, and forgets the ranges that have no limit any more.
+    pub(crate) fn update<'a>(
+        &self,
+        directory: &Directory,
+        reports: impl Iterator<Item = &'a RangeSize>,
+    ) {
+        let mut ranges = self.ranges.lock();
+        let mut newest = std::mem::take(&mut *ranges);
+        for report in reports {
+            // A deposed leader may still report.
+            if newest.get(&report.range_id).is_none_or(|known| known.applied <= report.applied) {
+                newest.insert(report.range_id, *report);
+            }
+        }
+        let (mut sums, all) = (BTreeMap::new(), KeySpan::all());
+        for keyspace in directory.keyspaces() {
+            let Some(limit) = keyspace.options.max_size else { continue };
+            for range in directory.ranges_in(keyspace.id, &all) {
+                // A size from before a split would count the rows of the child twice.
+                let size = newest.get(&range.id.0).filter(|size| size.epoch >= range.epoch.0);
+                let Some(size) = size else { continue };
+                let sum = sums.entry(keyspace.id).or_insert(Usage { limit, ..Usage::default() });
+                sum.bytes = sum.bytes.saturating_add(size.bytes);
+                sum.disk_bytes = sum.disk_bytes.saturating_add(size.disk_bytes);
+                ranges.insert(range.id.0, *size);
+            }
+        }
+        *self.sums.write() = sums;
+    }
+
+    /// `None` if the keyspace has no limit, or none of its ranges has been reported.
+    pub(crate) fn usage(&self, keyspace: &KeyspaceRecord) -> Option<Usage> {
+        let limit = keyspace.options.max_size?;
+        self.sums.read().get(&keyspace.id).map(|sum| Usage { limit, ..*sum })
+    }
+
+    /// Whether the keyspace was above its limit at the last update.
+    pub(crate) fn was_full(&self, keyspace: KeyspaceId) -> bool {
+        self.sums.read().get(&keyspace).is_some_and(|sum| sum.is_full())
+    }
+
+    /// The error for a write that adds data, if the keyspace is above its current limit.
+    ///
+    /// The reason is that of a full key. Clients of all releases know it, and none retries it.
+    pub(crate) fn refusal(&self, cluster: &Cluster, keyspace: KeyspaceId) -> Option<Error> {
+        let directory = cluster.catalog.current();
+        let record = directory.keyspaces().find(|record| record.id == keyspace)?;
+        let usage = self.usage(record).filter(|usage| usage.is_full())?;
+        Some(Error::new(Reason::ValueTooLarge, usage.describe(&record.name)))
+    }
+
+    /// A warning for each keyspace that is near or above its limit.
+    pub(crate) fn warnings(&self, directory: &Directory) -> Vec<String> {
+        let warnings = directory.keyspaces().filter_map(|keyspace| {
+            let usage = self.usage(keyspace)?;
+            usage.is_near(usage.bytes).then(|| usage.describe(&keyspace.name))
+        });
+        warnings.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keyspace_is_near_its_limit_from_80_percent_and_full_above_it() {
+        let state = |bytes, limit| {
+            let usage = Usage { bytes, disk_bytes: bytes, limit };
+            (usage.is_near_on_disk(), usage.is_full())
+        };
+        assert_eq!(
+            [799, 800, 1000, 1001].map(|bytes| state(bytes, 1000)),
+            [(false, false), (true, false), (true, false), (true, true)]
+        );
+        assert_eq!(state(u64::MAX / 2, u64::MAX), (false, false));
+    }
+}

@@ -1,0 +1,36 @@
+//! Restores of settings that could stop them.
+
+use anyhow::{Result, ensure};
+use latitude_tests::eventually;
+
+use super::super::with_node;
+use super::run_all;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_above_its_size_limit_is_restored_whole_and_keeps_the_limit() -> Result<()> {
+    with_node("restore-max-size", async |cli, node| {
+        // A count needs two steps for these rows.
+        for key in ["a", "b", "c"] {
+            node.client().keyspace("default").put(key, vec![b'v'; 600_000 - 1]).await?;
+        }
+        cli.exits(2, "admin keyspace set default --max-size 0").await?;
+        run_all(cli, "admin keyspace set default --max-size 1MiB\nbackup create place").await?;
+        cli.ok("restore place -k default --as copy").await?;
+        eventually("the copy is full", async || {
+            let list = cli.ok("admin keyspace list").await?;
+            ensure!(list.contains("copy: size 1 MiB, max size 1MiB, full"), "{list}");
+            Ok(())
+        })
+        .await?;
+        let (_, error) = cli.exits(2, "put k v -k copy").await?;
+        ensure!(
+            error.contains("1800000 of 1048576") && !error.contains("--value-limit"),
+            "{error}"
+        );
+        cli.ok("admin keyspace set copy --max-size 2MiB").await?;
+        let warnings = node.client().admin().status().await?.warnings.concat();
+        ensure!(warnings.contains("\"copy\" is nearly full"), "{warnings}");
+        run_all(cli, "put k v -k copy\nadmin keyspace set default --max-size none\nput k v").await
+    })
+    .await
+}
