@@ -11,6 +11,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod backup_records;
 pub(crate) mod deltas;
+mod empty_regions;
 pub(crate) mod explain;
 pub(crate) mod explain_key;
 pub(crate) mod forward;

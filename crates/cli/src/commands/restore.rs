@@ -118,7 +118,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     let job = Job::of(&connect()?, &args);
     // A restore that cannot work must fail before it changes the cluster.
     let begun = job.moment().await?;
-    let plan = Plan::new(&catalog, &args, begun).await?;
+    let mut plan = Plan::new(&catalog, &args, begun).await?;
     plan.check(&client, &job).await?;
     if args.dry_run {
         return dry_run(&plan, &place, output).await;
@@ -160,11 +160,11 @@ async fn restore_users(
     args: &RestoreArgs,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    let plan = Plan::new(catalog, args, None).await?;
+    let mut plan = Plan::new(catalog, args, None).await?;
+    plan.check(client, &Job::of(client, args)).await?;
     let Some((_, accounts)) = &plan.users else {
         return Err(Failure::Usage(NO_USERS.into()));
     };
-    plan.check(client, &Job::of(client, args)).await?;
     if args.dry_run {
         return dry_run(&plan, place, output).await;
     }

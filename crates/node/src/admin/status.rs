@@ -60,6 +60,7 @@ pub(crate) fn status(
         warnings: warnings(auth)
             .into_iter()
             .chain(super::survival::warnings(&replicas.cluster.catalog.current()))
+            .chain(super::empty_regions::warnings(&replicas.cluster.catalog.current()))
             .chain(replicas.cluster.peers.excluded_relays_warning())
             .chain(replicas.sizes.warnings(&replicas.cluster.catalog.current()))
             .chain(kv.and_then(late_expiry))

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use latitude_tests::eventually;
+use latitude_tests::single::Single;
 
 use super::super::with_node;
 use super::run_all;
@@ -31,6 +32,35 @@ async fn a_keyspace_above_its_size_limit_is_restored_whole_and_keeps_the_limit()
         let warnings = node.client().admin().status().await?.warnings.concat();
         ensure!(warnings.contains("\"copy\" is nearly full"), "{warnings}");
         run_all(cli, "put k v -k copy\nadmin keyspace set default --max-size none\nput k v").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retired_region_stops_a_restore_only_if_a_placement_needs_it() -> Result<()> {
+    with_node("restore-retired", async |cli, node| {
+        let flags = ["--region", "ap", "--join", &node.address().to_string()];
+        let _retiring = Single::start(&cli.dir.join("ap"), Single::free_address()?, &flags)?;
+        eventually("the region has a node", async || {
+            cli.ok("admin keyspace create placed --place ap=1 --prefer ap --if-not-exists").await
+        })
+        .await?;
+        run_all(cli, "admin keyspace set default --prefer ap\nput k v\nbackup create place")
+            .await?;
+        run_all(cli, "admin keyspace drop placed --yes\nadmin node decommission n2").await?;
+        eventually("the status names the preference", async || {
+            let warnings = node.client().admin().status().await?.warnings.concat();
+            ensure!(warnings.contains("\"default\" names the region ap in --prefer"), "{warnings}");
+            Ok(())
+        })
+        .await?;
+
+        let (_, notes) = cli.exits(0, "restore place -k default --as copy").await?;
+        ensure!(notes.contains("\"copy\" is restored without --prefer ap"), "{notes}");
+        ensure!(cli.ok("export -k copy").await? == "k\tv\n");
+        let (_, error) = cli.exits(2, "restore place -k placed").await?;
+        ensure!(error.contains("\"placed\"") && error.contains("--place"), "{error}");
+        Ok(())
     })
     .await
 }

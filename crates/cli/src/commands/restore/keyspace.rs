@@ -12,8 +12,11 @@ use latitude_client::{Client, Level, Reason, Scan};
 
 use super::job::{Job, State};
 use crate::failure::Failure;
+use crate::message::printable;
+use crate::units::ByteCount;
 
 const VALUE_LEN_MAX: u32 = 8 << 20;
+const NO_PREFERENCE: &str = "none";
 /// How long empty ranges may take to reach their homes.
 const HOMES_WAIT: Duration = Duration::from_secs(600);
 
@@ -64,6 +67,30 @@ pub(super) async fn check(
     })
 }
 
+/// Checks the settings with the cluster. Omits a preference or a size limit that it rejects, and adds a warning.
+pub(super) async fn adapt(
+    client: &Client,
+    wanted: &mut CreateKeyspaceRequest,
+    warnings: &mut Vec<String>,
+) -> Result<(), latitude_client::Error> {
+    // If another setting has caused the error, the next check fails too.
+    while let Err(error) = client.admin().check_keyspace(wanted.clone()).await {
+        let omitted = match error.reason {
+            Reason::ArgumentInvalid if !["", NO_PREFERENCE].contains(&wanted.prefer.as_str()) => {
+                let region = std::mem::replace(&mut wanted.prefer, NO_PREFERENCE.into());
+                format!("--prefer {}, because it has no voter in that region", printable(&region))
+            }
+            Reason::NotEnabled if wanted.max_size_bytes != 0 => {
+                let limit = ByteCount(std::mem::take(&mut wanted.max_size_bytes));
+                format!("--max-size {limit}, because {}", error.message)
+            }
+            _ => return Err(error),
+        };
+        warnings.push(format!("the keyspace {:?} is restored without {omitted}", wanted.name));
+    }
+    Ok(())
+}
+
 async fn has_keys(client: &Client, name: &str) -> Result<bool, Failure> {
     let keyspace = client.keyspace(name).with_level(Level::Strict);
     let mut next = Some(Scan::all().keys_only().limit(1));
@@ -95,7 +122,14 @@ pub(super) async fn prepare(
         Found::Begun(state) => return Ok(state),
         Found::Absent => admin.create_keyspace(relaxed).await.map_err(refused)?.keyspace_id,
         Found::Empty(id, bounds) => {
-            admin.alter_keyspace(alteration(relaxed)).await.map_err(refused)?;
+            let change = alteration(relaxed);
+            let mut altered = admin.alter_keyspace(change.clone()).await;
+            // The empty keyspace may prefer a region that the saved placement lacks.
+            if altered.as_ref().is_err_and(|error| error.reason == Reason::ArgumentInvalid) {
+                let prefer = NO_PREFERENCE.into();
+                altered = admin.alter_keyspace(AlterKeyspaceRequest { prefer, ..change }).await;
+            }
+            altered.map_err(refused)?;
             for bound in wanted.split_at.iter().filter(|bound| bounds.binary_search(bound).is_err())
             {
                 admin.split_range(&wanted.name, bound).await?;

@@ -21,7 +21,7 @@ pub(super) struct Plan {
     pub(super) users: Option<(Timestamp, Accounts)>,
     /// Whether users are wanted, and the backup has none.
     pub(super) lacks_users: bool,
-    /// Describes the data that the cluster had at the moment, and that the backup may lack.
+    /// Describes the data that the cluster had at the moment, and that the backup may lack, and omitted settings.
     pub(super) warnings: Vec<String>,
 }
 
@@ -90,15 +90,14 @@ impl Plan {
         Ok(Self { moment, keyspaces, lacks_users: wants_users && users.is_none(), users, warnings })
     }
 
-    /// Fails if a keyspace or a role is in the way, or if the cluster rejects a setting. It changes nothing.
-    pub(super) async fn check(&self, client: &Client, job: &Job) -> Result<(), Failure> {
-        for saved in &self.keyspaces {
-            if !matches!(
-                keyspace::check(client, job, &saved.settings).await?,
-                keyspace::Found::Begun(_)
-            ) {
-                let checked = client.admin().check_keyspace(saved.settings.clone()).await;
-                checked.map_err(|error| keyspace::refusal(&saved.settings, error))?;
+    /// Fails if a keyspace or a role is in the way, or if the cluster rejects a setting that the restore cannot omit. It
+    /// does not change the cluster.
+    pub(super) async fn check(&mut self, client: &Client, job: &Job) -> Result<(), Failure> {
+        for SavedKeyspace { settings, .. } in &mut self.keyspaces {
+            let found = keyspace::check(client, job, settings).await?;
+            let checked = keyspace::adapt(client, settings, &mut self.warnings).await;
+            if !matches!(found, keyspace::Found::Begun(_)) {
+                checked.map_err(|error| keyspace::refusal(settings, error))?;
             }
         }
         let Some((_, accounts)) = &self.users else { return Ok(()) };
