@@ -35,6 +35,7 @@ mod planner;
 mod quorum;
 mod readers;
 mod required;
+mod slots;
 
 use std::fmt;
 
@@ -49,7 +50,7 @@ pub use quorum::meta_lacks_quorum;
 use crate::Replicas;
 use planner::Planner;
 
-/// Limits on concurrent changes.
+/// Limits on concurrent changes. Required changes of [small](Range::is_small) ranges have a multiple of their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The maximum number of ranges whose replicas are changing.

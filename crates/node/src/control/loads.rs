@@ -133,6 +133,11 @@ impl Loads {
         self.ranges.get(&range).map_or(0, |load| load.bytes)
     }
 
+    /// Whether a leader has reported the range's size. Another replica may lack most rows.
+    pub(crate) fn knows_size(&self, range: RangeId) -> bool {
+        self.ranges.get(&range).is_some_and(|load| load.leader.is_some())
+    }
+
     /// The round trips between regions that their nodes have reported.
     pub(crate) fn round_trips(&self, directory: &Directory) -> RoundTrips {
         let mut round_trips = RoundTrips::default();

@@ -3,8 +3,9 @@
 //! The node that starts a move writes its row. The leader of the meta range records its end, and deletes old
 //! rows. The planner and the controller use them only to avoid needless copies.
 
+use futures::future::join_all;
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
-use latitude_types::{Error, Generation, NodeId};
+use latitude_types::{Error, Generation, Key, NodeId};
 
 use crate::host::Host;
 use crate::host::events::EventKind;
@@ -42,28 +43,29 @@ async fn record_start(kv: &Kv, changed: &RangeRecord, cause: MoveCause) -> Resul
 /// Records the end of finished moves and deletes old rows. Called by the leader of the meta range.
 pub(crate) async fn update(kv: &Kv, directory: &Directory) -> Result<(), Error> {
     let now = now_ms(&kv.host);
-    let mut ended = Vec::new();
+    let (mut ended, mut finished, mut obsolete) = (Vec::new(), Vec::new(), Vec::new());
     for entry in directory.moves() {
         match entry.stage(directory.range(entry.range).map(|record| &**record)) {
             Stage::Joining | Stage::Leaving => {}
             Stage::Announced if now < entry.began_ms + START_TIMEOUT_MS => {}
-            Stage::Announced => meta::delete(kv, &entry.key()).await?,
+            Stage::Announced => obsolete.push(entry.key()),
             Stage::Ended(ending) => {
                 let took = now.saturating_sub(entry.began_ms);
                 if entry.ended.is_none() {
                     log_end(kv, &entry, ending, took);
-                    let row = Move { ended: Some((now, ending)), ..entry.clone() }.encode();
-                    meta::put(kv, &entry.key(), row.into()).await?;
+                    finished.push(Move { ended: Some((now, ending)), ..entry.clone() });
                 }
                 ended.push(entry);
             }
         }
     }
     ended.sort_by_key(|entry| entry.ended.map_or(now, |(at, _)| at));
-    for old in &ended[..ended.len().saturating_sub(ENDED_MAX)] {
-        meta::delete(kv, &old.key()).await?;
-    }
-    Ok(())
+    obsolete.extend(ended[..ended.len().saturating_sub(ENDED_MAX)].iter().map(Move::key));
+    // Dozens of small moves can end in one round. The deletes come last, because they may include such a move.
+    let put = |entry: Move| async move { meta::put(kv, &entry.key(), entry.encode().into()).await };
+    join_all(finished.into_iter().map(put)).await.into_iter().collect::<Result<(), _>>()?;
+    let delete = |key: Key| async move { meta::delete(kv, &key).await };
+    join_all(obsolete.into_iter().map(delete)).await.into_iter().collect()
 }
 
 fn log_end(kv: &Kv, entry: &Move, ending: Ending, took_ms: u64) {

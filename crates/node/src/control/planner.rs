@@ -13,6 +13,7 @@ pub(crate) mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use latitude_directory::{
     Directory, LEVEL, NodeRecord, Placement, RangeRecord, key as directory_key,
 };
@@ -48,7 +49,8 @@ pub(crate) async fn run(control: Arc<Control>) {
     let mut collected: Option<(Instant, usize)> = None;
     let mut repairs_until = Instant::now();
     loop {
-        let interval = if Instant::now() < repairs_until { REPAIR_INTERVAL } else { PLAN_INTERVAL };
+        let is_repairing = Instant::now() < repairs_until;
+        let interval = if is_repairing { REPAIR_INTERVAL } else { PLAN_INTERVAL };
         sleep(interval.min(window)).await;
         let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
         if !leads || control.host.is_draining() || control.cluster.is_liveness_stale() {
@@ -60,7 +62,11 @@ pub(crate) async fn run(control: Arc<Control>) {
             continue;
         }
         let ranges = directory.ranges().count();
-        if collected.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
+        // A range of unknown size is repaired as slowly as a large one.
+        let needs_sizes =
+            is_repairing && directory.ranges().any(|range| !loads.knows_size(range.id));
+        let age_max = if needs_sizes { PLAN_INTERVAL.min(window / 2) } else { window / 2 };
+        if collected.is_none_or(|(at, then)| at.elapsed() >= age_max || then != ranges) {
             collected = Some((Instant::now(), ranges));
             loads.refresh(&control.kv).await;
         }
@@ -69,22 +75,31 @@ pub(crate) async fn run(control: Arc<Control>) {
             continue;
         }
         let cluster = cluster(&control, &directory, &loads);
-        let Plan { next, blocked: now, .. } = plan(&cluster, &Limits::default());
+        let Plan { mut next, blocked: now, .. } = plan(&cluster, &Limits::default());
         if now != blocked {
             now.iter().filter(|one| !blocked.contains(one)).for_each(log_blocked);
             blocked = now;
         }
-        for proposal in next.into_iter().filter(|one| may_begin(&control.host, &directory, one)) {
-            let Some(record) = directory.range(proposal.range) else { continue };
-            let (range, reason) = (proposal.range, proposal.reason);
-            if matches!(reason, plan::Reason::Repair | plan::Reason::Policy) {
-                repairs_until = Instant::now() + PLAN_INTERVAL;
-            }
-            if let Err(error) = begin(&control.kv, &directory, record, proposal).await {
-                tracing::debug!(%range, %reason, %error, "cannot start a replica change");
-            }
+        next.retain(|proposal| may_begin(&control.host, &directory, proposal));
+        let starts_repair = next
+            .iter()
+            .any(|proposal| matches!(proposal.reason, plan::Reason::Repair | plan::Reason::Policy));
+        begin_all(&control.kv, &directory, next).await;
+        if starts_repair || is_repairing && is_evacuating_small_range(&cluster, &blocked) {
+            repairs_until = Instant::now() + PLAN_INTERVAL;
         }
     }
+}
+
+/// Whether a small range is moving off a leaving node. Its slot will be free within seconds.
+fn is_evacuating_small_range(cluster: &plan::Cluster, blocked: &[Blocked]) -> bool {
+    let is_leaving = |node| cluster.nodes.get(&node).is_some_and(|node| node.is_leaving);
+    cluster.ranges.iter().any(|(id, range)| {
+        range.record.next.is_some()
+            && range.is_small()
+            && range.record.current.iter().any(|replica| is_leaving(replica.node))
+            && blocked.iter().all(|blocked| blocked.range != *id)
+    })
 }
 
 fn log_blocked(blocked: &Blocked) {
@@ -149,6 +164,18 @@ fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> O
         other.id > node.id && other.address == node.address && cluster.is_live(other.id)
     };
     directory.nodes().find(takes_over).map(|other| other.id)
+}
+
+/// Writes the proposals concurrently, so that they share round trips and versions of the directory.
+async fn begin_all(kv: &Kv, directory: &Directory, proposals: Vec<Proposal>) {
+    let start = |proposal: Proposal| async move {
+        let (range, reason) = (proposal.range, proposal.reason);
+        let Some(record) = directory.range(range) else { return };
+        if let Err(error) = begin(kv, directory, record, proposal).await {
+            tracing::debug!(%range, %reason, %error, "cannot start a replica change");
+        }
+    };
+    join_all(proposals.into_iter().map(start)).await;
 }
 
 /// Writes a proposal to the range's record.

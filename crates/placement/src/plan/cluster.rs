@@ -101,6 +101,8 @@ pub struct Range {
     pub damaged: BTreeSet<ReplicaId>,
     /// The size of one replica, in bytes.
     pub bytes: u64,
+    /// Whether the leader has reported its size. Otherwise `bytes` may be far too low.
+    pub is_size_known: bool,
     /// The operation rates, summed over all replicas.
     pub traffic: Traffic,
     /// Whether `traffic` may be far too low, because the range has just split off or a node has not reported.

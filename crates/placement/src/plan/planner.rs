@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
+use super::slots::Slots;
 use super::{
     Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, Split, heat,
 };
@@ -31,7 +32,7 @@ pub(super) struct Planner<'a> {
     bytes_mean: f64,
     /// The ranges that are changing, or are waiting for capacity to change.
     busy: BTreeSet<RangeId>,
-    changes: usize,
+    changes: Slots,
     /// Whether a required change is waiting for capacity.
     pub(super) has_waiting_change: bool,
     /// The ranges whose required change is blocked, but would be possible for a piece.
@@ -58,8 +59,8 @@ pub(super) struct NodeStats<'a> {
     /// The further space that the moves in progress occupy until they finish.
     disk_transient: u64,
     pub(super) ranges: BTreeSet<RangeId>,
-    /// The number of replicas that are moving to or from the node.
-    moves: usize,
+    /// The replicas that are moving to or from the node.
+    moves: Slots,
 }
 
 impl NodeStats<'_> {
@@ -99,7 +100,7 @@ impl<'a> Planner<'a> {
             disk_used: node.disk_used,
             disk_transient: 0,
             ranges: BTreeSet::new(),
-            moves: 0,
+            moves: Slots::default(),
         };
         let ranges = cluster.ranges.len().max(1) as f64;
         let bytes: f64 = cluster.ranges.values().map(|range| range.bytes as f64).sum();
@@ -114,7 +115,7 @@ impl<'a> Planner<'a> {
             staying: cluster.nodes.values().filter(|node| !node.is_leaving).count(),
             bytes_mean: (bytes / ranges).max(mean_min as f64),
             busy: BTreeSet::new(),
-            changes: 0,
+            changes: Slots::default(),
             has_waiting_change: false,
             too_large: Vec::new(),
             plan: Plan::default(),
@@ -160,14 +161,23 @@ impl<'a> Planner<'a> {
         )
     }
 
-    /// Whether the limits allow another change to start.
+    /// Whether the limits allow another optional change to start.
     pub(super) fn has_capacity(&self) -> bool {
-        self.changes < self.limits.changes
+        self.changes.taken() < self.limits.changes
+    }
+
+    /// Whether the limits of the cluster, and of the nodes that lose a replica, allow a required change to `next`.
+    pub(super) fn has_capacity_for(&self, range: &Range, next: &Replicas) -> bool {
+        let departing =
+            range.record.current.iter().filter(|old| next.iter().all(|new| new != *old));
+        let mut sources = departing.filter_map(|old| self.source_slots(old.node));
+        self.changes.has_room_for(range, self.limits.changes)
+            && sources.all(|slots| slots.has_room_for(range, self.limits.per_node))
     }
 
     /// Whether the replicas of any range are changing.
     pub(super) fn has_changes(&self) -> bool {
-        self.changes > 0
+        self.changes.taken() > 0
     }
 
     pub(super) fn is_busy(&self, id: RangeId) -> bool {
@@ -235,7 +245,7 @@ impl<'a> Planner<'a> {
                 node.disk_used = node.disk_used.saturating_sub(range.bytes);
                 node.disk_transient += range.bytes;
                 node.ranges.remove(&id);
-                node.moves += 1;
+                node.moves.take(range);
             }
         }
         for new in after.iter().filter(|new| lacks(before, *new)) {
@@ -244,13 +254,13 @@ impl<'a> Planner<'a> {
                 node.disk_used += range.bytes;
                 node.disk_transient += range.bytes;
                 node.ranges.insert(id);
-                node.moves += 1;
+                node.moves.take(range);
             }
         }
         self.count(range, before, -1);
         self.count(range, after, 1);
         self.busy.insert(id);
-        self.changes += 1;
+        self.changes.take(range);
     }
 
     /// Adds the heat and the leader of these replicas to their nodes if `change` is 1, or subtracts them if
@@ -274,13 +284,15 @@ impl<'a> Planner<'a> {
         there.map(|(id, _)| *id).collect()
     }
 
-    /// Whether a replica may move off the node now. A dead node has no limit, because it does no work for the
-    /// move.
+    /// Whether an optional change may move a replica off the node now.
     pub(super) fn can_give(&self, node: NodeId) -> bool {
-        let node = self.nodes.get(&node);
-        node.is_none_or(|node| {
-            node.moves < self.limits.per_node || node.node.health == Health::Dead
-        })
+        self.source_slots(node).is_none_or(|slots| slots.taken() < self.limits.per_node)
+    }
+
+    /// The slots that limit moves off a node. A dead node has no limit, because it does no work for a move.
+    fn source_slots(&self, node: NodeId) -> Option<Slots> {
+        let stats = self.nodes.get(&node)?;
+        (stats.node.health != Health::Dead).then_some(stats.moves)
     }
 
     /// Checks that a node can take a replica of the range now. The new replica may replace a damaged one on
@@ -316,7 +328,7 @@ impl<'a> Planner<'a> {
             let piece_fits =
                 at_rest.is_none() && fits(stats.disk_used, self.cluster.thresholds.bytes);
             Err(if piece_fits { Rejection::TooLarge } else { Rejection::Full })
-        } else if stats.moves >= self.limits.per_node
+        } else if !stats.moves.has_room_for(range, self.limits.per_node)
             || !fits(stats.disk_used + stats.disk_transient, range.bytes)
         {
             Err(Rejection::Busy)

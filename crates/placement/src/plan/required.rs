@@ -75,17 +75,12 @@ fn propose_for(planner: &mut Planner<'_>, id: RangeId, range: &Range, reason: Re
     let is_waiting = next.is_none() && blocked.is_none();
     let next = next.filter(|next| *next != range.record.current);
     let quorum_error = next.as_ref().and_then(|next| requirements.lacks_quorum(next));
-    let can_give = next.iter().flat_map(|next| {
-        range.record.current.iter().filter(|old| next.iter().all(|new| new != *old))
-    });
-    let has_capacity =
-        planner.has_capacity() && can_give.into_iter().all(|old| planner.can_give(old.node));
     if let Some(why) = blocked.or_else(|| quorum_error.clone()) {
         planner.block(id, reason, why);
     }
     planner.too_large.extend(piece_fits.then_some(Split { range: id, reason }));
     match next {
-        Some(next) if quorum_error.is_none() && has_capacity => {
+        Some(next) if quorum_error.is_none() && planner.has_capacity_for(range, &next) => {
             planner.begin(id, next, reason, 1.0);
             planner.has_waiting_change |= !is_last;
         }

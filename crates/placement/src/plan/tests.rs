@@ -11,6 +11,7 @@ mod load;
 mod pieces;
 mod properties;
 mod repair;
+mod small;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(16);
 

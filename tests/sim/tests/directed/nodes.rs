@@ -113,6 +113,28 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
     println!("{:?}", seen.judge().unwrap());
 }
 
+/// At two moves at a time, this takes about a minute.
+#[test]
+fn empty_replicas_leave_a_node_together() {
+    let mut cluster = Cluster::new(Layout { nodes: 4, rebalance: true, ..Layout::coarse(93) });
+    cluster.init().unwrap();
+    run_near(&mut cluster, 2, |host| async move {
+        let admin = host.client.admin();
+        let request =
+            CreateKeyspaceRequest { name: "empty".into(), ranges: 32, ..Default::default() };
+        admin.create_keyspace(request).await?;
+        let nodes = admin.nodes().await?;
+        ensure!(nodes.iter().any(|node| node.node == 4 && node.replicas >= 16), "{nodes:?}");
+        admin.set_node(NodeId(4), NodeState::Leaving).await?;
+        Ok(())
+    });
+    let began = cluster.now();
+    become_healthy(&mut cluster, 3);
+    let took = cluster.now() - began;
+    println!("n4 has left after {took:?}");
+    assert!(took < Duration::from_secs(30), "{took:?}");
+}
+
 /// The leaving node, another node and the leader of all ranges lose power during the decommission.
 #[test]
 fn a_leaving_node_hands_over_all_its_data() {

@@ -66,6 +66,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         },
         next_generation: record.next_generation(),
         bytes: loads.bytes(record.id),
+        is_size_known: loads.knows_size(record.id),
         traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
         is_unmeasured: is_unmeasured(record, loads),
         in_cooldown: moves.recent.contains(&record.id) || splits_first(record),

@@ -85,6 +85,7 @@ pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
                     damaged,
                     bytes,
                     traffic,
+                    is_size_known: seed % 2 == 0,
                     is_unmeasured: false,
                     in_cooldown: false,
                     home: None,
