@@ -75,7 +75,8 @@ func (c *Client) addChanges(commit *pb.Commit, part Changes) error {
 func checkSize(items int) error {
 	if items > itemsMax {
 		return newError("BATCH_TOO_LARGE", "the transaction has %d conditions and writes, but the limit is %d: split it. "+
-			"Each read or scan is a condition", items, itemsMax)
+			"Each read or scan is a condition for each of its ranges, even an empty one, so give scans a lower bound",
+			items, itemsMax)
 	}
 	return nil
 }

@@ -67,7 +67,8 @@ def check_size(transaction: pb.Commit | pb.Transact) -> None:
     """A node stops counting at the limit, so only the client can name the number of items."""
     if (items := len(transaction.conditions) + len(transaction.writes)) > _ITEMS_MAX:
         message = f"the transaction has {items} conditions and writes, but the limit is {_ITEMS_MAX}: split it"
-        raise LatitudeError("BATCH_TOO_LARGE", f"{message}. Each read or scan is a condition")
+        hint = "Each read or scan is a condition for each of its ranges, even an empty one, so give scans a lower bound"
+        raise LatitudeError("BATCH_TOO_LARGE", f"{message}. {hint}")
 
 
 def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:

@@ -404,7 +404,9 @@ export function checkWrite({ operation, options = {} }: ops.Operation, shared: o
 export function checkSize(items: number): void {
   if (items <= ITEMS_MAX) return;
   const message = `the transaction has ${items} conditions and writes, but the limit is ${ITEMS_MAX}: split it`;
-  throw new LatitudeError("BATCH_TOO_LARGE", `${message}. Each read or scan is a condition`);
+  const hint = "Each read or scan is a condition";
+  const scans = "for each of its ranges, even an empty one, so give scans a lower bound";
+  throw new LatitudeError("BATCH_TOO_LARGE", `${message}. ${hint} ${scans}`);
 }
 
 async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {

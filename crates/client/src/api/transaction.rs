@@ -206,7 +206,7 @@ pub(crate) fn check_count(count: usize) -> Result<()> {
     if count > ITEMS_MAX {
         let message = format!(
             "the transaction has {count} conditions and writes, and the limit is {ITEMS_MAX}: split it. \
-             Each read or scan is a condition"
+             Each read or scan is a condition for each of its ranges, even an empty one, so give scans a lower bound"
         );
         return Err(Error::new(Reason::BatchTooLarge, message));
     }

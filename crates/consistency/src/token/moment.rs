@@ -108,7 +108,9 @@ impl Moment {
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         if self.listed.len() > RANGES_MAX {
             let message = format!(
-                "the reads of one moment need more than {RANGES_MAX} ranges: read fewer keys, or save a backup"
+                "the reads of one moment need more than {RANGES_MAX} ranges, and the empty ranges that deleted or \
+                 expired keys leave behind count too: give each scan a lower bound (`start` or `after`) near its first \
+                 live key, or read fewer keys"
             );
             return Err(Error::new(Reason::BatchTooLarge, message));
         }
@@ -176,6 +178,8 @@ mod tests {
         assert_eq!((moment.time(), moment.due_by()), (now.next(), now));
         assert_eq!(Moment::decode(&moment.encode().unwrap()).as_ref(), Ok(&moment));
         moment.list(RangeId(0), now);
-        assert_eq!(moment.encode().unwrap_err().reason, Reason::BatchTooLarge);
+        let Error { reason, message, .. } = moment.encode().unwrap_err();
+        assert_eq!(reason, Reason::BatchTooLarge);
+        assert!(message.contains("empty ranges") && message.contains("lower bound"), "{message}");
     }
 }
