@@ -23,6 +23,7 @@ mod formula;
 mod fuzz;
 mod jsonl;
 mod mongodb;
+mod nested;
 mod object;
 mod parser;
 mod pieces;

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use super::with_node;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_warning_names_the_flag_that_reads_a_table_of_postgres() -> Result<()> {
+async fn warnings_name_the_flags_that_matter_for_a_dump() -> Result<()> {
     with_node("dumps", async |cli, _| {
         std::fs::write(cli.dir.join("people.dat"), "id\tcity\n1\tOld\\nTown\n2\t\\N\n\\.\n")?;
         let (report, notes) =
@@ -27,6 +27,18 @@ async fn a_warning_names_the_flag_that_reads_a_table_of_postgres() -> Result<()>
         cli.exits(2, &format!("{import} --value city --rejects bad.dat")).await?;
         ensure!(cli.ok("get 1 --raw").await? == "Old\nTown");
         ensure!(std::fs::read_to_string(cli.dir.join("bad.dat"))? == "id\tcity\n2\t\\N\n");
+
+        let empty = r#"{"key":"YQ==","create_revision":2,"mod_revision":2}"#;
+        for (more, warns) in [("", true), (r#",{"key":"Yg==","value":"MQ=="}"#, false)] {
+            std::fs::write(cli.dir.join("etcd.json"), format!(r#"{{"kvs":[{empty}{more}]}}"#))?;
+            let (_, notes) = cli.exits(0, "import etcd.json --rows kvs --base64 key,value").await?;
+            ensure!(notes.contains("--keys-only") == warns, "{notes}");
+        }
+
+        let places = "{\"features\":[\n{\"id\":7,\"geometry\":null}\n]}\n";
+        std::fs::write(cli.dir.join("places.geojson"), places)?;
+        let (_, notes) = cli.exits(2, "import places.geojson").await?;
+        ensure!(notes.contains("--rows features --key-column id"), "{notes}");
         Ok(())
     })
     .await

@@ -166,7 +166,7 @@ fn finish(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     if output.format() == Format::Text {
-        note_report(aggregate, output)?;
+        note_report(aggregate, !results.is_empty(), output)?;
         missing
             .iter()
             .try_for_each(|keys| output.note(&format!("missing: {}", keys.error.message)))?;

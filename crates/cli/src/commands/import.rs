@@ -171,6 +171,9 @@ pub(super) async fn run(
         args.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let unpacked = if is_gzip { args.file.with_extension("") } else { args.file.clone() };
     let format = args.format.or_else(|| RowFormat::of_path(&unpacked));
+    let is_geojson =
+        unpacked.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("geojson"));
+    let format = format.or(is_geojson.then_some(RowFormat::Jsonl));
     let format = format.or(args.dump.postgres_text.then_some(RowFormat::Tsv));
     let format = format.ok_or_else(|| format_unknown(&args.file))?;
     let is_stdin = args.file == Path::new("-");
@@ -245,6 +248,12 @@ pub(super) async fn run(
         output.note(&format!(
             "the last line of {name} does not end with a newline: if the file was truncated, its last value is \
              incomplete"
+        ))?;
+    }
+    if args.dump.has_base64_values() && tally.written > 0 && !tally.has_values {
+        output.note(&format!(
+            "warning: only empty values were stored: if etcdctl wrote {name} with --keys-only, dump it without that \
+             flag and import it again"
         ))?;
     }
     if pieces.is_partial() {

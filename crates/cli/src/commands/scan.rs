@@ -105,7 +105,7 @@ pub(super) async fn run(
         report.merge(page);
         next = answer.value.next;
     }
-    note_report(&report, output)?;
+    note_report(&report, false, output)?;
     if next.is_some() {
         output.note("more keys may follow: raise --limit, or use --all")?;
     }

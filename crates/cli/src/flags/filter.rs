@@ -22,10 +22,20 @@ impl FilterFlags {
     }
 }
 
-/// Prints the rows that a filter could not judge, and its warnings.
-pub(crate) fn note_report(report: &Aggregate, output: &mut Output<'_>) -> Result<(), Failure> {
+/// Prints the rows that a filter could not judge, and its warnings. `needs_numbers`: the query aggregates a field.
+pub(crate) fn note_report(
+    report: &Aggregate,
+    needs_numbers: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if report.skipped > 0 {
-        output.note(&format!("skipped {} without the field", count(report.skipped, "row")))?;
+        let cause = match needs_numbers {
+            true => {
+                "without the field, or whose field is not a JSON number (0.5 is one, but .5 and \"0.5\" are text)"
+            }
+            false => "without the field",
+        };
+        output.note(&format!("skipped {} {cause}", count(report.skipped, "row")))?;
     }
     if report.incomparable > 0 {
         output.note(&format!("could not compare {}", count(report.incomparable, "row")))?;

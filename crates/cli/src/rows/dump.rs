@@ -73,7 +73,7 @@ impl Dump {
         Ok(())
     }
 
-    fn has_base64_values(&self) -> bool {
+    pub(crate) fn has_base64_values(&self) -> bool {
         self.base64.contains(&Part::Value)
     }
 

@@ -8,7 +8,7 @@ use super::object::Object;
 use super::splitter::{Separators, Splitter};
 use super::table::unescaped_cells;
 use super::tags::Tags;
-use super::{Columns, LINE_LEN_MAX, Source, jsonl};
+use super::{Columns, LINE_LEN_MAX, Source, jsonl, nested};
 
 /// A dump that needs more options.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct Shape {
     /// The source and its peculiarity, to follow "a dump of".
     pub description: &'static str,
     /// The flags that read it.
-    pub flags: Vec<&'static str>,
+    pub flags: Vec<String>,
     /// The fields of a row, if the user must choose the key among them.
     pub key_candidates: Vec<String>,
 }
@@ -40,7 +40,11 @@ impl Shape {
             let has_ended = splitter.step(&head[scanned..]).ends.is_some();
             scanned = head.len();
             let document = if has_ended { first_row(head, None) } else { None };
-            (has_ended || is_all).then(|| Self::find(head, document, columns))
+            (has_ended || is_all).then(|| {
+                Self::find(head, document, columns).or_else(|| {
+                    nested::recognize(head, document, columns.unwrap_or(&Columns::default()))
+                })
+            })
         });
         Ok(found.await?.flatten())
     }
@@ -66,7 +70,8 @@ impl Shape {
 
     fn find(head: &[u8], document: Option<&[u8]>, columns: Option<&Columns>) -> Option<Self> {
         let shape = |description, flags: &[&'static str], key_candidates| {
-            Some(Self { description, flags: flags.to_vec(), key_candidates })
+            let flags = flags.iter().map(ToString::to_string).collect();
+            Some(Self { description, flags, key_candidates })
         };
         let nested = |path: &str| first_row(head, Some(path));
         if let Some(row) = document.and_then(object) {
@@ -99,12 +104,12 @@ impl Shape {
 }
 
 /// The first row at `path`, if it ends within `head`.
-fn first_row<'a>(head: &'a [u8], path: Option<&str>) -> Option<&'a [u8]> {
+pub(super) fn first_row<'a>(head: &'a [u8], path: Option<&str>) -> Option<&'a [u8]> {
     let step = Splitter::items(b'\n', path).step(head);
     step.ends.map(|_| &head[step.skipped..step.skipped + step.taken])
 }
 
-fn object(row: &[u8]) -> Option<Object<'_>> {
+pub(super) fn object(row: &[u8]) -> Option<Object<'_>> {
     Object::parse(std::str::from_utf8(row).ok()?).ok()
 }
 

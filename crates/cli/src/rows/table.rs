@@ -373,9 +373,14 @@ impl Table {
         let separator = self.separator();
         if cells.iter().any(|cell| cell.contains(&b'\\')) {
             // With another separator, a backslash is usually data.
-            let may_be_postgres = separator == b'\t' || postgres::has_null(line, separator);
+            let has_tabs = separator == b'\t';
+            let may_be_postgres = has_tabs || postgres::has_null(line, separator);
             if !self.is_export && may_be_postgres && postgres::has_escapes(line, separator) {
-                return Some(RowWarning::PostgresEscape);
+                return Some(if has_tabs {
+                    RowWarning::PostgresEscape
+                } else {
+                    RowWarning::NullInCsv
+                });
             }
             if self.separators.has_escapes {
                 return Some(RowWarning::Backslash);

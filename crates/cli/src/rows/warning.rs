@@ -29,7 +29,9 @@ pub(crate) enum RowWarning {
     EscapedQuote,
     /// A cell has a backslash after its escapes are removed.
     Backslash,
-    /// A cell looks like a NULL or an escape of PostgreSQL.
+    /// A cell of CSV looks like the NULL of MySQL or PostgreSQL.
+    NullInCsv,
+    /// A cell between tabs looks like a NULL or an escape of PostgreSQL.
     PostgresEscape,
     /// A cell between tabs lost quotes that it did not need.
     PostgresQuotes,
@@ -73,6 +75,10 @@ impl RowWarning {
             }
             Self::BinaryUuid => {
                 "has a UUID that stays in base64: to store it as text, pass --untag mongodb-text"
+            }
+            Self::NullInCsv => {
+                "has \\N, which was stored as text, because CSV has no NULL: if it marks a missing value, clear those \
+                 cells and import the file again"
             }
             Self::PostgresEscape => {
                 "has \\N or an escape, which was stored as written: if the file is in the text format of PostgreSQL, \

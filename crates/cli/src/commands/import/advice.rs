@@ -59,7 +59,7 @@ pub(super) fn for_dump(shape: &Shape, has_key: bool, typed: &[String]) -> String
 }
 
 /// The command line with more flags.
-pub(super) fn with_flags(typed: &[String], flags: &[&str]) -> Vec<String> {
+pub(super) fn with_flags(typed: &[String], flags: &[impl ToString]) -> Vec<String> {
     let end = typed.iter().position(|word| word == "--").unwrap_or(typed.len());
     let mut words = typed.to_vec();
     words.splice(end..end, flags.iter().map(ToString::to_string));

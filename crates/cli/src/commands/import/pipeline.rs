@@ -180,6 +180,7 @@ impl Pipeline<'_> {
                 let parser = &self.options.parser;
                 self.tally.lacks_final_newline =
                     ending == Ending::FileEnd && parser.may_hide_truncation();
+                self.tally.has_values |= row.value != Value::Register(Bytes::new());
                 if let Some(warning) = parser.warning() {
                     self.tally.warnings.entry(warning).or_insert(number);
                 }

@@ -130,6 +130,25 @@ async fn the_suggested_flags_read_each_dump() {
 }
 
 #[tokio::test]
+async fn the_array_of_a_single_document_is_suggested() {
+    let row = r#"{"type":"Feature","properties":{"code":"IT","name":"Italy"},"geometry":null}"#;
+    for array in ["features", "countries"] {
+        for gap in ["", "\n", "\r\n"] {
+            let file = format!(r#"{{"bbox":[1,2],"{array}":[{gap}{row}{gap}]}}{gap}"#);
+            let mut source = Source::open(file.as_bytes(), None).await.unwrap();
+            let shape = Shape::recognize(&mut source, None).await.unwrap().unwrap();
+            assert_eq!(shape.flags, ["--rows", array]);
+            assert_eq!(shape.key_candidates, ["properties.code", "properties.name"]);
+            let flags = format!("--rows {array} --key properties.code --value properties.name");
+            assert_eq!(read(&file, &flags).await, ["IT=Italy"]);
+        }
+    }
+    for rows in ["{\"a\":[{}]}\n{\"key\":1}", r#"[{"a":[{}]}]"#, r#"{"a":[1]}"#] {
+        assert_eq!(recognized(rows).await, None, "{rows}");
+    }
+}
+
+#[tokio::test]
 async fn deep_nesting_and_missing_tags_are_errors() {
     let deep = format!(r#"{{"key":1,"value":{}{}}}"#, "[".repeat(300), "]".repeat(300));
     assert_eq!(read(&deep, "--untag mongodb").await, ["1 LINE_JSON"]);
@@ -180,6 +199,8 @@ async fn a_large_first_row_is_recognized_like_a_small_one() {
         (r#"[{"key":"a","flags":0,"value":"TEXT"}]"#, true),
         (r#"{"Items":[{"text":{"S":"TEXT"},"pk":{"S":"a"}}]}"#, true),
         (r#"{"text":"TEXT","_id":1}"#, true),
+        (r#"{"features":[{"geometry":null}],"text":"TEXT"}"#, true),
+        (r#"{"features":[{"geometry":null}],"value":"TEXT","key":"a"}"#, false),
         (r#"{"_id":1,"value":"TEXT","key":"a"}"#, false),
     ] {
         let flags = recognized(&file.replace("TEXT", &"TEXT".repeat(3 * HEAD_BYTES))).await;
@@ -303,7 +324,7 @@ async fn the_text_of_postgres_gets_a_warning_without_its_flag() {
     for (line, found) in [
         ("a\t\\N", &[r"a=\N", "PostgresEscape"][..]),
         ("a\t1\\n2", &[r"a=1\n2", "PostgresEscape"]),
-        ("a,\\N", &[r"a=\N", "PostgresEscape"]),
+        ("a,\\N", &[r"a=\N", "NullInCsv"]),
         ("a\t\"1\"", &["a=1", "PostgresQuotes"]),
         ("a\tC:\\temp\\docs", &[r"a=C:\temp\docs"]),
         ("a,1\\n2", &[r"a=1\n2"]),
