@@ -25,6 +25,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".latitude.v1.Join", "crate::keys::Join")
         .extern_path(".latitude.v1.Query", "crate::keys::Query")
         .extern_path(".latitude.v1.Transact", "crate::keys::Transact")
+        // Most receipts have no stages, and each future of a request holds several receipts.
+        .boxed(".latitude.v1.Receipt.stages")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -49,6 +49,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::long_timeout;
 use crate::grammar::environment;
+use crate::output::receipt::ReceiptStages;
 use crate::output::{Format, Output};
 use crate::waiting;
 
@@ -320,6 +321,7 @@ pub(crate) async fn run_on_cluster(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let format = output.format();
+    output.stages = ReceiptStages::new(&context.stages);
     let known = if let ClusterCommand::Admin(args) = &command { args.waits_for() } else { None };
     let why = waiting::reason(known, context);
     let done = waiting::with_notice(Box::pin(dispatch(command, context, output)), why, |why| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use latitude_client::{Client, Error, Keyspace, Level, Reason, Session};
+use latitude_client::{Client, Error, Keyspace, Level, Reason, Session, Stages};
 
 use crate::address::{Address, PlaceName};
 use crate::failure::Failure;
@@ -28,6 +28,8 @@ pub(crate) struct Context {
     /// The unknown regions that have been reported.
     warned: RefCell<BTreeSet<PlaceName>>,
     mode: Cell<Mode>,
+    /// The stages of the requests whose full receipt is not printed yet.
+    pub(crate) stages: Stages,
 }
 
 /// The source of the commands. In a shell they come from stdin, so a command cannot read data from it.

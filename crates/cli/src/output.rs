@@ -17,6 +17,7 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+use self::receipt::ReceiptStages;
 use crate::message::{hide_passwords, printable};
 
 /// The format of results and errors.
@@ -34,6 +35,7 @@ pub struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
     err: &'a mut dyn Write,
+    pub(crate) stages: ReceiptStages,
 }
 
 impl fmt::Debug for Output<'_> {
@@ -45,12 +47,12 @@ impl fmt::Debug for Output<'_> {
 impl<'a> Output<'a> {
     /// Creates an output that prints results to `out` and everything else to `err`.
     pub fn new(format: Format, out: &'a mut dyn Write, err: &'a mut dyn Write) -> Self {
-        Self { format, out, err }
+        Self { format, out, err, stages: ReceiptStages::default() }
     }
 
     /// Borrows the same writers with another format.
     pub fn of(&mut self, format: Format) -> Output<'_> {
-        Output { format, out: &mut *self.out, err: &mut *self.err }
+        Output { format, out: &mut *self.out, err: &mut *self.err, stages: self.stages.clone() }
     }
 
     /// The output format.

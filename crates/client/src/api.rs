@@ -16,6 +16,7 @@ mod refresh;
 pub(crate) mod run;
 pub(crate) mod scan;
 mod touch;
+pub(crate) mod trace;
 pub(crate) mod transaction;
 mod typed;
 pub(crate) mod url;

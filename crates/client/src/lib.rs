@@ -18,6 +18,8 @@
 //! [`Admin`] manages the cluster. A [`Guard`] holds a lock, a [`Watch`] reports changes, and [`Client::transaction`]
 //! reads and writes any keys atomically. [`Client::read`] reads any keys at one moment.
 //!
+//! Requests and transactions have `tracing` spans, which the filter `latitude::calls=debug` enables.
+//!
 //! # Guarantees
 //!
 //! - A write takes effect at most once, however often it is retried: all attempts carry the same id.
@@ -90,6 +92,7 @@ pub use model::entry::{Entry, EntryValue, Expiry, KeyState, Row};
 pub use model::operation::{Expected, Operation};
 pub use model::receipt::{Duplicate, Proof, Receipt, ReceiptDetail, Role, Unfolded};
 pub use model::session::Session;
+pub use model::stages::Stages;
 pub use model::typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
 pub use recipes::consumer::{Batch, Consumer, ConsumerStatus, Consumers, DeadLetter, HandlerError};
 pub use recipes::locks::{Guard, Leader, Observer};

@@ -6,4 +6,5 @@ pub(crate) mod entry;
 pub(crate) mod operation;
 pub(crate) mod receipt;
 pub(crate) mod session;
+pub(crate) mod stages;
 pub(crate) mod typed;

@@ -47,7 +47,7 @@ pub(crate) async fn get(call: &Call) -> Result<Json, Error> {
     let Held { value, version } = Held::from_wire(got)?;
     let (digest, (shown, is_cut)) = (digest(&value), start_of(value, VALUE_CHARS));
     let unfolded = answer.receipt.iter().flat_map(|receipt| &receipt.unfolded);
-    let mut receipt = full_receipt(&answer).1;
+    let mut receipt = full_receipt(&answer, &[]).1;
     receipt["unfolded_writes"] = unfolded.map(|of| of.count).sum::<u64>().into();
     Ok(json!({
         "found": version.is_some(),

@@ -157,6 +157,9 @@ pub fn receipt(receipt: &v1::Receipt) -> Json {
     } else if receipt.not_closed {
         json["not_closed"] = true.into();
     }
+    if let Some(stages) = &receipt.stages {
+        json["stages_us"] = stages.spent().collect();
+    }
     if receipt.closed != 0 {
         json["closed"] = timestamp(receipt.closed).into();
     }

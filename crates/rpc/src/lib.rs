@@ -24,6 +24,7 @@ pub mod net;
 mod operation;
 mod rate;
 mod scan;
+mod stages;
 mod status;
 
 pub use commands::{COMMANDS_MAX, Commands};

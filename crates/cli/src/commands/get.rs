@@ -125,7 +125,9 @@ pub(super) async fn run(
         Some(answers) => stream::iter(answers).map(Ok).left_stream(),
         None => {
             let reads = stream::iter(&keys).map(|key| keyspace.get_state(key));
-            reads.buffered(GETS_IN_FLIGHT).right_stream()
+            // Concurrent reads would mix their stages.
+            let in_flight = if args.data.receipt == ReceiptArg::Full { 1 } else { GETS_IN_FLIGHT };
+            reads.buffered(in_flight).right_stream()
         }
     };
     let mut answers = answers.zip(stream::iter(keys.iter().enumerate()));

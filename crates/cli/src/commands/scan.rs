@@ -152,7 +152,7 @@ pub(super) fn print_page_receipt<T>(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     if output.format() == Format::Json && receipt.is_wanted() {
-        let mut json = full_receipt(answer).1;
+        let mut json = full_receipt(answer, output.stages.latest()).1;
         json["snapshot"] = is_snapshot.into();
         return Ok(output.error_line(&json!({ "receipt": json }).to_string())?);
     }

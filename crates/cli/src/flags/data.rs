@@ -56,7 +56,12 @@ pub(crate) fn keyspace(args: &DataArgs, context: &Context) -> Result<Keyspace, F
         (ReceiptArg::Short, Format::Text) => ReceiptDetail::Full,
         (receipt, _) => receipt.detail(),
     };
-    Ok(context.keyspace(&args.at, &args.connect)?.with_receipt(receipt))
+    let keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(receipt);
+    Ok(if args.receipt == ReceiptArg::Full {
+        keyspace.with_stages(&context.stages)
+    } else {
+        keyspace
+    })
 }
 
 pub(crate) fn key_form(args: &DataArgs) -> KeyForm {

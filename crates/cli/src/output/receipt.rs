@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_client::{Answer, Receipt};
+use latitude_client::{Answer, Receipt, Stages};
 use latitude_types::WriteTime;
 use serde_json::{Map, Value as Json, json};
 
@@ -13,6 +13,30 @@ use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form};
 use crate::flags::receipt::ReceiptArg;
 use crate::text::{date, to_base64};
+
+/// The stages for the receipts of one command. An [`Answer`] has no field for them.
+#[derive(Clone, Default)]
+pub(crate) struct ReceiptStages {
+    source: Stages,
+    latest: Vec<(&'static str, Duration)>,
+}
+
+impl ReceiptStages {
+    pub(crate) fn new(source: &Stages) -> Self {
+        // An earlier command of the shell may have failed before its receipt.
+        source.take();
+        Self { source: source.clone(), latest: Vec::new() }
+    }
+
+    /// The stages since the last receipt, or those of the last receipt if both belong to one request.
+    pub(crate) fn latest(&mut self) -> &[(&'static str, Duration)] {
+        let spent = self.source.take();
+        if !spent.is_empty() {
+            self.latest = spent;
+        }
+        &self.latest
+    }
+}
 
 pub(crate) fn print_written(
     key: &Bytes,
@@ -46,7 +70,7 @@ pub(crate) fn print_json<T>(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     if receipt {
-        object["receipt"] = full_receipt(answer).1;
+        object["receipt"] = full_receipt(answer, output.stages.latest()).1;
     }
     Ok(output.json(&object)?)
 }
@@ -60,16 +84,19 @@ pub(crate) fn print_receipt<T>(
     match receipt {
         ReceiptArg::None => {}
         ReceiptArg::Short => output.error_line(&receipt_line(answer))?,
-        ReceiptArg::Full => output.error_line(&full_receipt(answer).0)?,
+        ReceiptArg::Full => {
+            let (block, _) = full_receipt(answer, output.stages.latest());
+            output.error_line(&block)?;
+        }
     }
     Ok(())
 }
 
 /// The full receipt, as an aligned block and as JSON.
-pub fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
+pub fn full_receipt<T>(answer: &Answer<T>, stages: &[(&str, Duration)]) -> (String, Json) {
     let mut block = String::new();
     let mut object = Map::new();
-    for (name, text, json) in receipt_fields(answer) {
+    for (name, text, json) in receipt_fields(answer, stages) {
         // JSON has the unit in the key, and text has it after the number.
         let label = name.trim_end_matches("_us").trim_end_matches("_ms").replace('_', " ");
         block += &format!("{label:<15} {text}\n");
@@ -112,7 +139,10 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
 }
 
 /// The fields of a receipt: JSON key, text value and JSON value.
-fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
+fn receipt_fields<T>(
+    answer: &Answer<T>,
+    stages: &[(&str, Duration)],
+) -> Vec<(&'static str, String, Json)> {
     const NOT_CLOSED: &str = "yes: the result may show a write without its dependencies";
     let mut fields = Vec::new();
     let mut add = |name, text: String, json| fields.push((name, text, json));
@@ -191,6 +221,12 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
             add("not_closed", NOT_CLOSED.to_string(), json!(true));
         }
     }
+    if !stages.is_empty() {
+        let texts: Vec<_> =
+            stages.iter().map(|(name, time)| format!("{name} {}", ms(*time).0)).collect();
+        let json: Json = stages.iter().map(|(name, time)| (*name, ms(*time).1)).collect();
+        add("stages_us", texts.join(", "), json);
+    }
     if !answer.token.is_empty() {
         let token = to_base64(&answer.token);
         add("token", token.clone(), json!(token));
@@ -213,6 +249,9 @@ mod tests {
     use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Timestamp};
 
     use super::*;
+
+    const STAGES: [(&str, Duration); 2] =
+        [("queue", Duration::from_micros(250)), ("sync", Duration::from_millis(1))];
     use crate::output::value::tests::version;
 
     fn answer() -> Answer<()> {
@@ -249,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_text_receipt_is_an_aligned_block() {
-        let (block, _) = full_receipt(&answer());
+        let (block, _) = full_receipt(&answer(), &STAGES);
         assert_eq!(
             block,
             "\
@@ -273,6 +312,7 @@ staleness       at most 0 ms
 covers session  yes
 not closed      no
 server          1.250 ms
+stages          queue 0.250 ms, sync 1.000 ms
 token           YSB0b2tlbg==
 attempts        1
 latency         90.500 ms"
@@ -299,7 +339,7 @@ latency         90.500 ms"
 
     #[test]
     fn a_json_receipt_keeps_numbers_as_numbers() {
-        let (_, json) = full_receipt(&answer());
+        let (_, json) = full_receipt(&answer(), &[]);
         assert_eq!(json["node"], 2);
         assert_eq!(json["durable_on"], json!([1, 2]));
         assert_eq!(json["latency_us"], 90_500);
@@ -335,10 +375,15 @@ latency         90.500 ms"
             capped: [4, 5].map(|node| v1::Capped { node, last: 60 }).into(),
             superseded: true,
             changed: 50,
+            stages: Some(Box::new(v1::Stages {
+                queue_us: 250,
+                sync_us: 1_000,
+                ..Default::default()
+            })),
         };
         let http = latitude_http::receipt(&wire);
         let (_, mut cli) =
-            full_receipt(&Answer { receipt: Receipt::from_wire(wire).ok(), ..answer() });
+            full_receipt(&Answer { receipt: Receipt::from_wire(wire).ok(), ..answer() }, &STAGES);
         let fields = cli.as_object_mut().unwrap();
         for name in ["as_of_utc", "token", "attempts", "latency_us"] {
             fields.remove(name).unwrap();
@@ -354,7 +399,7 @@ latency         90.500 ms"
     #[test]
     fn attempts_and_latency_are_shown_without_a_receipt() {
         let answer = Answer { receipt: None, token: Bytes::new(), ..answer() };
-        let (block, _) = full_receipt(&answer);
+        let (block, _) = full_receipt(&answer, &[]);
         assert_eq!(block, "attempts        1\nlatency         90.500 ms");
     }
 }

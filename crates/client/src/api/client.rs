@@ -401,7 +401,7 @@ pub(crate) struct Inner {
     pub(crate) transport: Transport,
     pub(crate) ids: Arc<Ids>,
     /// Whether the client must read no clock but Tokio's.
-    is_simulated: bool,
+    pub(super) is_simulated: bool,
     /// `None` if reads are not hedged.
     pub(crate) hedges: Option<Budget>,
     pub(crate) retries: RetryBudget,

@@ -20,6 +20,7 @@ use crate::model::entry::{Entry, ttl_ms};
 use crate::model::operation::{Expected, Operation};
 use crate::model::receipt::{Receipt, ReceiptDetail};
 use crate::model::session::Session;
+use crate::model::stages::Stages;
 use crate::model::typed::wrong_type;
 
 /// The longest timeout. Longer ones are capped.
@@ -48,6 +49,7 @@ pub(crate) struct Options {
     pub(crate) timeout: Duration,
     pub(crate) request_id: Option<Arc<str>>,
     pub(crate) traceparent: Option<Arc<str>>,
+    pub(crate) stages: Option<Stages>,
     pub(crate) session: Option<Session>,
     pub(crate) staleness_max: Option<Duration>,
     /// The fallback levels, in order of preference.
@@ -94,6 +96,7 @@ impl Keyspace {
             timeout,
             request_id: None,
             traceparent: None,
+            stages: None,
             session: client.session().cloned(),
             staleness_max: None,
             accept: Arc::new([]),
@@ -170,6 +173,13 @@ impl Keyspace {
     #[must_use]
     pub fn with_traceparent(mut self, traceparent: impl Into<String>) -> Self {
         self.options.traceparent = Some(traceparent.into().into());
+        self
+    }
+
+    /// Adds the time that each request spends on the nodes to `stages`, with any detail of receipts.
+    #[must_use]
+    pub fn with_stages(mut self, stages: &Stages) -> Self {
+        self.options.stages = Some(stages.clone());
         self
     }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::api::client::IntoRead;
 use crate::api::keyspace::Keyspace;
 use crate::api::run::STARTUP_GRACE;
+use crate::api::trace::CallTrace;
 use crate::net::link::{Link, attempt_timeout, opening_timeout};
 use crate::net::race::race;
 
@@ -42,11 +43,25 @@ impl Keyspace {
         }
         let (keyspace, key) = (self.name().to_owned(), Bytes::copy_from_slice(key.as_ref()));
         let request = v1::TakeRequest { keyspace, key, rate: Some(rate.into()), tokens };
+        let trace = CallTrace::of_take(self);
+        let taken = self.retry_take(&request, trace.as_deref()).await;
+        if let Some(trace) = trace {
+            trace.end(taken.as_ref().err());
+        }
+        taken
+    }
+
+    async fn retry_take(
+        &self,
+        request: &v1::TakeRequest,
+        trace: Option<&CallTrace>,
+    ) -> Result<Allowance> {
         let started = Instant::now();
         let deadline = self.deadline(started);
         let mut last = Error::new(Reason::DeadlineExceeded, "no node replied before the deadline");
         let mut failed = None;
-        while let Ok(taken) = timeout_at(deadline, self.try_take(&request, &mut failed)).await {
+        while let Ok(taken) = timeout_at(deadline, self.try_take(request, &mut failed, trace)).await
+        {
             last = match taken {
                 Ok(reply) => {
                     // A client that only takes tokens looks up no range, and would know only its seeds.
@@ -74,6 +89,7 @@ impl Keyspace {
         &self,
         request: &v1::TakeRequest,
         previous: &mut Option<Arc<Link>>,
+        trace: Option<&CallTrace>,
     ) -> Result<v1::TakeReply> {
         let mut links = self.client().inner.candidate_links()?;
         links.sort_by_key(|link| {
@@ -89,6 +105,9 @@ impl Keyspace {
             link = race(hellos).await.map_err(|mut failures| failures.remove(0))?;
         }
         *previous = Some(Arc::clone(link));
+        if let Some(trace) = trace {
+            trace.on_attempt(link, None);
+        }
         // The node may have to wait for the limit's home node.
         link.take(request.clone(), attempt_timeout(link, 1)).await
     }

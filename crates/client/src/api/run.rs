@@ -47,7 +47,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use tracing::debug;
+use tracing::{Instrument, debug};
 
 pub(crate) use self::budget::RetryBudget;
 pub(crate) use self::hedge::Budget;
@@ -56,6 +56,7 @@ use self::relay::Relay;
 use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
+use crate::api::trace::CallTrace;
 use crate::model::session::{Scope, Sent};
 use crate::net::ids::Ticket;
 use crate::net::routes::{Route, Target};
@@ -74,13 +75,15 @@ pub(crate) struct Call<'a> {
     pub(crate) write: bool,
     /// Goes through the log at every level.
     pub(crate) conditional: bool,
-    /// Bypasses the queue and the retry budget.
+    /// Bypasses the queue and the retry budget. Only a lock's background renewal does, so it has no span.
     pub(crate) is_urgent: bool,
     pub(crate) ttl_ms: Option<u64>,
     /// Whether the server creates the keyspace for this operation if it does not exist.
     pub(crate) creates_keyspace: bool,
     /// Keeps the id of the write if it fails with an unknown outcome.
     pub(crate) unsettled: Option<&'a Unsettled>,
+    /// Set by [`Inner::run`].
+    pub(crate) trace: Option<&'a CallTrace>,
     pub(crate) operation: &'a ToOperation<'a>,
 }
 
@@ -116,6 +119,7 @@ impl<'a> Call<'a> {
             ttl_ms: None,
             creates_keyspace: false,
             unsettled: None,
+            trace: None,
             operation,
         }
     }
@@ -128,6 +132,11 @@ impl<'a> Call<'a> {
         operation: &'a ToOperation<'a>,
     ) -> Self {
         Self { write: true, conditional: true, ..Self::read(name, keyspace, key, operation) }
+    }
+
+    /// The text of an error for a log event. The events of a span are exported, and a message can quote a key.
+    fn loggable(&self, error: &Error) -> String {
+        if self.trace.is_some() { error.reason.name().to_owned() } else { error.to_string() }
     }
 
     /// The levels that a write may fall back to. A conditional write has none, because it needs the log. If
@@ -259,6 +268,19 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Served>> {
+        if self.may_trace()
+            && call.trace.is_none()
+            && !call.is_urgent
+            && let Some(trace) = CallTrace::of_call(call)
+        {
+            return Box::pin(async move {
+                let call = Call { trace: Some(&*trace), target: call.target.clone(), ..*call };
+                let served =
+                    self.run(&call, started, deadline).instrument(trace.span.clone()).await;
+                trace.end(served.as_ref().err());
+                served
+            });
+        }
         match &call.keyspace.options().moment {
             Some(moment) => Box::pin(moment.read(self, call, started, deadline)),
             None => Box::pin(self.run_with_fallback(call, started, deadline)),
@@ -310,7 +332,7 @@ impl Inner {
                 || matches!(error.kind(), Kind::Unavailable | Kind::Deadline))
                 && !error.may_have_applied();
             let Some(level) = next.filter(|_| can_fall_back) else { return Err(error) };
-            debug!(operation = call.name, %error, %level, "falling back to a weaker level");
+            debug!(operation = call.name, error = %call.loggable(&error), %level, "falling back to a weaker level");
             fallback_reason = fallback_reason.or(Some(error.reason));
             keyspace = keyspace.with_level(level);
             began = Instant::now();

@@ -95,7 +95,7 @@ words! {
 /// Reports how a request was served: at which level, by which replica, and with which guarantees.
 ///
 /// The fields from [`log`](Self::log) on are set only with [`ReceiptDetail::Full`], except for
-/// [`not_closed`](Self::not_closed).
+/// [`not_closed`](Self::not_closed). For the time of each stage, use [`Stages`](crate::Stages).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Receipt {
     /// The requested level, or the keyspace's default if the request had none.

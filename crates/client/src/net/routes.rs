@@ -50,6 +50,22 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// A route to `node` for all keys of an unknown keyspace.
+    pub(crate) fn placeholder(node: NodeId) -> Self {
+        // In a command, an id of 0 means that it is unknown.
+        Self {
+            keyspace: KeyspaceId(0),
+            default_level: None,
+            range: RangeId(0),
+            epoch: Epoch(0),
+            start: Bytes::new(),
+            end: None,
+            replicas: vec![node],
+            leader: None,
+            relays: Vec::new(),
+        }
+    }
+
     /// The keyspace, unless the route is a placeholder for a keyspace that does not exist yet.
     pub(crate) fn known_keyspace(&self) -> Option<KeyspaceId> {
         Some(self.keyspace).filter(|id| id.0 != 0)

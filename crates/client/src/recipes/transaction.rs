@@ -21,6 +21,7 @@ use latitude_types::{Error, Level, Outcome, Reason, Result};
 use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 pub use self::read::View;
 use self::scan::Scanned;
@@ -28,6 +29,7 @@ use crate::api::client::Client;
 use crate::api::commit::{Commit, CommitOutcome};
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
+use crate::api::trace::{FunctionTrace, OTHER_ERROR};
 use crate::api::transaction::{Transaction, check_count};
 use crate::api::warnings::log_once;
 use crate::model::edit::Edit;
@@ -123,7 +125,7 @@ impl Client {
         &self,
         function: impl FnMut(Tx) -> F,
     ) -> Result<T> {
-        self.try_transaction(function).await
+        self.keyspace("default").transaction(function).await
     }
 
     /// Like [`Client::transaction`], for a function with its own error type.
@@ -136,39 +138,53 @@ impl Client {
 }
 
 impl Keyspace {
-    /// Like [`Client::transaction`], with the session and the timeout of this handle.
+    /// Like [`Client::transaction`], with the session, the timeout and the `traceparent` of this handle.
     pub async fn transaction<T, F: Future<Output = Result<T>>>(
         &self,
         function: impl FnMut(Tx) -> F,
     ) -> Result<T> {
-        self.try_transaction(function).await
+        let mut trace = FunctionTrace::start("transaction", self);
+        let result = self.run_transaction(function, &mut trace).await;
+        trace.end(result, |error| error.reason.name())
     }
 
     /// Like [`Keyspace::transaction`], for a function with its own error type.
     pub async fn try_transaction<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
         &self,
-        mut function: impl FnMut(Tx) -> F,
+        function: impl FnMut(Tx) -> F,
     ) -> Result<T, E> {
+        let mut trace = FunctionTrace::start("transaction", self);
+        let result = self.run_transaction(function, &mut trace).await;
+        trace.end(result, |_| OTHER_ERROR)
+    }
+
+    /// Returns the result of the function's last run.
+    async fn run_transaction<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        mut function: impl FnMut(Tx) -> F,
+        trace: &mut FunctionTrace,
+    ) -> Result<Result<T, E>> {
         // Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
         let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
         let enclosing = RUNNING.try_with(Vec::clone).unwrap_or_default();
         let mut moment: Option<Arc<Moment>> = None;
         loop {
             let tx = Tx::new(self, moment.clone());
-            let result = tx.enclose(function(tx.clone())).await;
+            let run = trace.next_run();
+            let result = tx.enclose(function(tx.clone())).instrument(run.clone()).await;
             let buffer = tx.close().await;
             if result.is_ok() {
                 buffer.check_finished()?;
             }
             let only_reads = buffer.writes.is_empty();
             if only_reads && moment.as_ref().is_some_and(|moment| !moment.is_lost()) {
-                return result;
+                return Ok(result);
             }
             let changed = match result.is_ok() {
-                true => buffer.commit(self, &enclosing).await?,
-                false => buffer.validate(self).await?,
+                true => buffer.commit(self, &enclosing).instrument(run).await?,
+                false => buffer.validate(self).instrument(run).await?,
             };
-            let Some(changed) = changed else { return result };
+            let Some(changed) = changed else { return Ok(result) };
             buffer.check_repeatable(&changed)?;
             if !self.client().pause_after(conflicts, Duration::ZERO, deadline).await {
                 let advice = match only_reads {
@@ -178,7 +194,7 @@ impl Keyspace {
                 let message = format!(
                     "other writes changed a key during every run of the transaction, last {changed}: {advice}"
                 );
-                return Err(Error::new(Reason::DeadlineExceeded, message).into());
+                return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             conflicts += 1;
             // The rows of a moment are older, so they fail a check more often. Every other run reads current ones.

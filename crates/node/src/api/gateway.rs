@@ -114,6 +114,11 @@ impl Gateway {
             self.host.metrics.observe_latency(labels, &reply, took);
             self.host.metrics.observe_conflict(&reply);
         }
+        if let Some(receipt) = &mut reply.receipt
+            && (timed.command.report_stages || timed.command.receipt() == v1::ReceiptDetail::Full)
+        {
+            timed.timeline.report(&self.host.metrics.syncs, receipt);
+        }
         timed.end(started + took, reason.map(|reason| reason.name()));
         reply
     }

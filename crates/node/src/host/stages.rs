@@ -1,4 +1,4 @@
-//! Measures the time that a request spends in each stage, for the slow log.
+//! Measures the time that a request spends in each stage, for the slow log and for receipts.
 //!
 //! The gateway runs each command in [`Timeline::measure`]. Code that waits holds the guard of [`Stage::begin`], which finds the
 //! request's [`Timeline`] in a task-local. A guard costs two clock readings, and does nothing outside a request.
@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use latitude_consensus::EntryTimes;
+use latitude_rpc::pb::v1;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::Instant;
 
@@ -147,6 +148,31 @@ impl Timeline {
         spent
     }
 
+    /// Writes the stages of a request that has just ended into its receipt.
+    pub(crate) fn report(&mut self, syncs: &Syncs, receipt: &mut v1::Receipt) {
+        let spent = self.finish(syncs);
+        let us = |stage: Stage| spent[stage as usize].as_micros() as u64;
+        let mut stages = v1::Stages {
+            queue_us: us(Stage::Queue),
+            forward_us: us(Stage::Forward),
+            dependency_us: us(Stage::Dependency),
+            quorum_us: us(Stage::Quorum),
+            sync_us: us(Stage::Sync),
+            apply_us: us(Stage::Apply),
+            disk_us: us(Stage::Disk),
+            other_us: us(Stage::Other),
+        };
+        // The stages of the node that served a forwarded request divide the wait for it. They do not fit if that
+        // wait has overlapped another stage here.
+        if let Some(remote) = &receipt.stages
+            && let Some(rest_us) = stages.forward_us.checked_sub(remote.total_us())
+        {
+            stages.forward_us = rest_us;
+            stages.include(**remote);
+        }
+        receipt.stages = Some(Box::new(stages));
+    }
+
     fn current(&self) -> Stage {
         Stage::ALL.into_iter().find(|stage| self.waits[*stage as usize] > 0).unwrap_or(Stage::Other)
     }
@@ -244,6 +270,20 @@ mod tests {
             entry_applied(EntryTimes { proposed, committed });
         };
         assert_eq!(seconds(&syncs, work).await, [3, 0, 0, 0, 4, 5, 2, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_stages_of_another_node_divide_the_wait_for_it_if_they_fit() {
+        let now = Instant::now();
+        let mut timeline = Timeline::new(now, now);
+        timeline.count(Stage::Forward, now + Duration::from_micros(10));
+        for (sync_us, expected) in [(7, [3, 7]), (10, [0, 10]), (11, [10, 0])] {
+            let stages = Some(Box::new(v1::Stages { sync_us, ..Default::default() }));
+            let mut receipt = v1::Receipt { stages, ..Default::default() };
+            timeline.report(&Syncs::new(), &mut receipt);
+            let stages = receipt.stages.unwrap();
+            assert_eq!([stages.forward_us, stages.sync_us], expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -224,6 +224,7 @@ impl Read<'_> {
             keyspace_id: keyspace.id.0,
             level: request.plan.level.to_wire(),
             receipt: self.command.receipt,
+            report_stages: self.command.report_stages,
             request_id: self.command.request_id.clone(),
             traceparent: self.command.traceparent.clone(),
             region: meters::region_of(&kv.host, &request.region, request.no_forward).into(),

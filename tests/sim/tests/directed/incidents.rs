@@ -114,13 +114,16 @@ fn a_forwarded_write_is_logged_by_both_nodes_with_its_traceparent() {
     configure(&mut cluster, &RuntimeSettings { slow_request_ms: Some(50), ..Default::default() });
     let leader = leader(&mut cluster);
     let follower = leader % 3 + 1;
-    run_near(&mut cluster, follower, |host| async move {
+    let reply = run_near(&mut cluster, follower, |host| async move {
         let put = wire::Put { key: "k".into(), ..Default::default() };
         let operation = Some(wire::command::Operation::Put(put));
-        let command =
+        let mut command =
             wire::Command { operation, traceparent: TRACEPARENT.into(), ..Default::default() };
+        command.set_receipt(wire::ReceiptDetail::Full);
         Ok(host.send(follower, command).await?)
     });
+    let stages = reply.receipt.unwrap().stages.unwrap();
+    assert!(stages.forward_us.min(stages.quorum_us) > 20_000, "{stages:?}");
     cluster.run_for(Duration::from_secs(1)).unwrap();
     let slow = events(&mut cluster, "slow").events;
     assert_eq!(nodes_with(&slow, "ms: forward_ms="), [follower], "{slow:?}");

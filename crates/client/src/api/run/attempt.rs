@@ -120,6 +120,9 @@ impl Run<'_> {
         // other.
         let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
         self.attempts += 1;
+        if let Some(trace) = self.call.trace {
+            trace.on_attempt(&link, route.default_level);
+        }
         if self.unknown {
             Mark::RetriedUnknown.hit();
         }
@@ -151,12 +154,14 @@ impl Run<'_> {
         let (route, options, read) =
             (&attempt.route, self.call.keyspace.options(), !self.call.write);
         let token = attempt.sent.token.clone();
+        let report_stages = self.call.trace.is_some() || options.stages.is_some();
         // A server returns a token only if the command has one or requests a receipt. So a new session must
         // request a receipt to get its first token.
         let receipt = match options.receipt {
             ReceiptDetail::None if options.session.is_some() && token.is_empty() => {
                 ReceiptDetail::Short
             }
+            ReceiptDetail::None if report_stages => ReceiptDetail::Short,
             receipt => receipt,
         };
         // Writes fall back in the client, not on the server.
@@ -177,6 +182,7 @@ impl Run<'_> {
             // The link lowers it to the time that is left when the command is sent.
             timeout_ms: attempt.share.map_or(u32::MAX, whole_ms),
             receipt: receipt.to_wire(),
+            report_stages,
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
             traceparent: options.traceparent.as_deref().unwrap_or_default().to_string(),
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
@@ -252,6 +258,12 @@ impl Run<'_> {
                     moment.note_node(node);
                 }
                 let not_closed = reply.receipt.as_ref().is_some_and(|receipt| receipt.not_closed);
+                if let (Some(trace), Some(receipt)) = (self.call.trace, &reply.receipt) {
+                    trace.on_receipt(receipt);
+                }
+                if let (Some(stages), Some(receipt)) = (&options.stages, &reply.receipt) {
+                    stages.include(receipt);
+                }
                 if options.receipt == ReceiptDetail::None {
                     reply.receipt = None;
                 }

@@ -21,7 +21,13 @@ const SESSION_RESETS_MAX: u32 = 3;
 impl Run<'_> {
     /// Records a failed attempt and decides the next step.
     pub(super) fn on_failure(&mut self, error: Error, place: Place) -> Step {
-        debug!(operation = self.call.name, attempt = self.attempts, %error, at = %place, "attempt failed");
+        debug!(
+            operation = self.call.name,
+            attempt = self.attempts,
+            error = %self.call.loggable(&error),
+            at = %place,
+            "attempt failed"
+        );
         if self.call.write
             && error.may_have_applied()
             && let Place::Node { route, .. } = &place

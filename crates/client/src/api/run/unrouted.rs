@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use latitude_types::{Epoch, Error, KeyspaceId, RangeId, Reason, Result};
+use latitude_types::{Error, Reason, Result};
 
 use super::attempt::Destination;
 use super::{Next, Run};
@@ -30,18 +29,7 @@ impl Run<'_> {
         }
         let (node, link) = replied.swap_remove(self.detours % replied.len());
         self.detours += 1;
-        // In a command, an id of 0 means that it is unknown.
-        let route = Route {
-            keyspace: KeyspaceId(0),
-            default_level: None,
-            range: RangeId(0),
-            epoch: Epoch(0),
-            start: Bytes::new(),
-            end: None,
-            replicas: vec![node],
-            leader: None,
-            relays: Vec::new(),
-        };
+        let route = Route::placeholder(node);
         let next = Next { node, forward: true };
         Ok(Destination { route: Arc::new(route), next, link, for_node: None })
     }

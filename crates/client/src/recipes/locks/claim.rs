@@ -12,6 +12,7 @@ use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, OPERATION_ID_LIFETIME, Reason, Result};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use tracing::Instrument;
 
 use super::guard::{Guard, Term};
 use super::{LOCKS, RETRY_PAUSE, is_transient};
@@ -65,7 +66,7 @@ impl Claim {
         timeout: Duration,
     ) -> (Result<Claimed>, impl Future<Output = ()> + use<>) {
         let (report, reported) = oneshot::channel();
-        let task = tokio::spawn(self.clone().take(timeout, report));
+        let task = tokio::spawn(self.clone().take(timeout, report).in_current_span());
         let claimed = reported.await.unwrap_or_else(|_| Err(runtime_ended()));
         (claimed, async move { drop(task.await) })
     }

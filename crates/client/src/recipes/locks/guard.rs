@@ -11,7 +11,7 @@ use bytes::Bytes;
 use latitude_types::{Error, Reason, Result};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
-use tracing::debug;
+use tracing::{Instrument, Span, debug};
 
 use super::RETRY_PAUSE;
 use super::claim::{Claim, runtime_ended};
@@ -29,8 +29,8 @@ pub struct Guard {
     key: Bytes,
     fence: u64,
     state: watch::Sender<State>,
-    /// Sending or dropping it makes the task release the lock.
-    release: oneshot::Sender<oneshot::Sender<Result<bool>>>,
+    /// Sending or dropping it makes the task release the lock. The span is that of the caller.
+    release: oneshot::Sender<(oneshot::Sender<Result<bool>>, Span)>,
 }
 
 /// The time for which one reply grants a lock.
@@ -83,7 +83,10 @@ impl Guard {
                 // A lost lock is released only with its guard, because the caller may still be stopping its work.
                 () = renew_until_lost(&claim, fence, &state) => released.await,
             };
-            claim.release(fence, |result| drop(report.map(|report| report.send(result)))).await;
+            let (report, caller) = report.ok().unzip();
+            let release =
+                claim.release(fence, |result| drop(report.map(|report| report.send(result))));
+            release.instrument(caller.unwrap_or_else(Span::none)).await;
         });
         guard
     }
@@ -126,7 +129,7 @@ impl Guard {
             return Err(self.loss());
         }
         let (report, reported) = oneshot::channel();
-        drop(self.release.send(report));
+        drop(self.release.send((report, Span::current())));
         match reported.await.map_err(|_| runtime_ended())?? {
             true => Ok(()),
             false => Err(lock_lost(&self.key, "had expired or was removed before its release")),

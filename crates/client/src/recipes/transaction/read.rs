@@ -6,12 +6,14 @@ use bytes::Bytes;
 use latitude_types::{Error, Level, Reason, Result};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::Tx;
 use crate::api::client::Client;
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
 use crate::api::scan::Scan;
+use crate::api::trace::{FunctionTrace, OTHER_ERROR};
 use crate::model::entry::Entry;
 use crate::model::typed::TypedValue;
 
@@ -39,7 +41,7 @@ impl Client {
         &self,
         function: impl FnMut(View) -> F,
     ) -> Result<T> {
-        self.try_read(function).await
+        self.keyspace("default").read(function).await
     }
 
     /// Like [`Client::read`], for a function with its own error type.
@@ -58,36 +60,50 @@ impl Keyspace {
         &self,
         function: impl FnMut(View) -> F,
     ) -> Result<T> {
-        self.try_read(function).await
+        let mut trace = FunctionTrace::start("read", self);
+        let result = self.run_read(function, &mut trace).await;
+        trace.end(result, |error| error.reason.name())
     }
 
     /// Like [`Keyspace::read`], for a function with its own error type.
     pub async fn try_read<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
         &self,
-        mut function: impl FnMut(View) -> F,
+        function: impl FnMut(View) -> F,
     ) -> Result<T, E> {
+        let mut trace = FunctionTrace::start("read", self);
+        let result = self.run_read(function, &mut trace).await;
+        trace.end(result, |_| OTHER_ERROR)
+    }
+
+    /// Returns the result of the function's last run.
+    async fn run_read<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        mut function: impl FnMut(View) -> F,
+        trace: &mut FunctionTrace,
+    ) -> Result<Result<T, E>> {
         let level = self.options().level.unwrap_or(Level::Strict);
         if !level.writes_through_log() {
             let message = format!("`read` needs the level strict or sequential, not {level}");
-            return Err(Error::new(Reason::ArgumentInvalid, message).into());
+            return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         let level = if self.options().staleness_max.is_some() { Level::Strict } else { level };
         let deadline = self.deadline(Instant::now());
         let mut moment = Arc::new(Moment::required(level));
         loop {
             let tx = Tx::new(self, Some(Arc::clone(&moment)));
-            let result = tx.enclose(function(View(tx.clone()))).await;
+            let result = tx.enclose(function(View(tx.clone()))).instrument(trace.next_run()).await;
             let buffer = tx.close().await;
             // The moment decides, because the function may have caught the error of a discarded run.
             let Some(successor) = moment.successor() else {
-                let value = result?;
-                buffer.check_finished()?;
-                return Ok(value);
+                if result.is_ok() {
+                    buffer.check_finished()?;
+                }
+                return Ok(result);
             };
             buffer.check_repeatable("the moment")?;
             if Instant::now() >= deadline {
                 let message = "no run of the function could finish at one moment: make it shorter, or raise the timeout";
-                return Err(Error::new(Reason::DeadlineExceeded, message).into());
+                return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             moment = Arc::new(successor);
         }
