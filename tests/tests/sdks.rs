@@ -29,6 +29,7 @@ mod rust;
 mod slips;
 mod slots;
 mod slow_link;
+mod traces;
 mod transactions;
 mod wire;
 

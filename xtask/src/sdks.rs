@@ -56,7 +56,9 @@ fn go() -> Result<()> {
     run(Command::new(dir.join("generate.sh")).arg("--check"))?;
     let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
     anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
-    run(Command::new("go").current_dir(&dir).args(["vet", "./..."]))
+    let vet = |module| run(Command::new("go").current_dir(dir.join(module)).args(["vet", "./..."]));
+    vet(".")?;
+    vet("latitudeotel")
 }
 
 /// Names a toolchain that is missing. Debian 12 has only versions that are too old.
