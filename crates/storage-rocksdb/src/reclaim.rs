@@ -30,6 +30,16 @@ pub(crate) fn start(store: Arc<Store>, column: Column, span: Span) -> Option<Joi
     if column != Column::Log && wait_for_snapshots(&store, deleted_at, CALLER_PAUSES) {
         delete_files(&store.db, column, &span);
     }
+    start_compaction(store, column, span, deleted_at)
+}
+
+/// Compacts a span once no snapshot is older than the sequence number of its deletions.
+pub(crate) fn start_compaction(
+    store: Arc<Store>,
+    column: Column,
+    span: Span,
+    deleted_at: u64,
+) -> Option<JoinHandle<()>> {
     let compact = move || {
         // An earlier compaction would copy the rows for those snapshots.
         if wait_for_snapshots(&store, deleted_at, u64::MAX) {

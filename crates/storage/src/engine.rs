@@ -113,6 +113,10 @@ pub trait Engine: View + 'static {
     /// and nothing may write there during the call. Earlier snapshots keep their rows, and so delay the effect.
     fn reclaim(&self, column: Column, span: Span);
 
+    /// Starts to free the disk space of the deleted rows in a span that has other rows too. The engine rewrites those,
+    /// if the disk has room.
+    fn compact(&self, _column: Column, _span: Span) {}
+
     /// Reports rows of the base that have just been deleted, or replaced by tombstones. The engine frees
     /// their disk space if they take enough of it.
     fn release(&self, _keys: Vec<Vec<u8>>) {}

@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_range::{RangeMeta, Reader};
 use latitude_storage::{Batch, Column, Engine, Kind, View, key};
@@ -24,6 +25,7 @@ use crate::snapshot::install;
 #[derive(Clone, Default)]
 pub struct Bases {
     changing: Arc<Mutex<()>>,
+    deletions: Arc<AtomicU64>,
     pub(crate) on_split: Arc<Notify>,
 }
 
@@ -36,6 +38,18 @@ impl Bases {
     /// Prevents snapshots from creating a base until the guard is dropped.
     pub async fn lock(&self) -> MutexGuard<'_, ()> {
         self.changing.lock().await
+    }
+
+    /// Records that a batch deletes a span of keys, and leaves their expiry hints behind. The caller holds the
+    /// [lock](Self::lock) until it has written the batch.
+    pub fn stage_deletion(&self, batch: &mut Batch) {
+        batch.delete(Column::Node, key::node::hints_checked());
+        self.deletions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of such batches since the node started.
+    pub fn deletions(&self) -> u64 {
+        self.deletions.load(Ordering::Relaxed)
     }
 
     /// Reads the metadata and the applied configuration of a replica, which need not be open.
@@ -77,6 +91,7 @@ impl Bases {
                 let (mut batch, rows) =
                     (Batch::new(), key::base::value_span(gap.keyspace, &gap.span));
                 batch.delete_range(Column::Base, rows.start, rows.end);
+                self.stage_deletion(&mut batch);
                 batch.delete(Column::Node, key::node::gap(gap.keyspace, gap.span.start()));
                 engine.write(batch).map_err(io::Error::other)?;
             }

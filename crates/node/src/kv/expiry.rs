@@ -12,6 +12,7 @@
 
 mod hints;
 mod origins;
+mod orphans;
 mod pace;
 mod turn;
 

@@ -22,6 +22,7 @@ const GARBAGE: u8 = 15;
 const EXPIRY: u8 = 16;
 const UNHINTED: u8 = 17;
 const CLOSED: u8 = 18;
+const HINTS_CHECKED: u8 = 19;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -165,6 +166,11 @@ pub fn decode_expiry(mut row: &[u8]) -> Option<(Timestamp, KeyspaceId, Key)> {
     Some((expires, keyspace, Key::new(row).ok()?))
 }
 
+/// An empty marker: no [`expiry`] row is left from a deleted replica.
+pub fn hints_checked() -> Vec<u8> {
+    vec![HINTS_CHECKED]
+}
+
 /// The keys that arrived in the last snapshot of a range in this epoch, while they have no [`expiry`] rows.
 pub fn unhinted(range: RangeId, epoch: Epoch) -> Vec<u8> {
     [of_range(UNHINTED, range), epoch.0.to_be_bytes().to_vec()].concat()
@@ -258,6 +264,7 @@ mod tests {
             directory(),
             cluster(),
             created_at(),
+            hints_checked(),
             incarnation(u32::MAX),
         ];
         for row in single.into_iter().chain([visible, installing, peer]) {

@@ -12,6 +12,7 @@ use latitude_storage::{Batch, Column, Engine, Lane, Tier, offload};
 use latitude_types::{Key, KeyspaceId, Timestamp};
 use tokio::time::sleep;
 
+use super::orphans::Orphans;
 use crate::kv::Kv;
 
 /// The most bytes of rows in one chunk. The entry that expires them reads them again.
@@ -114,9 +115,9 @@ pub(super) fn examine(
     Ok(chunk)
 }
 
-/// Writes the hints for the keys of installed snapshots, until the node stops.
+/// Writes the hints for the keys of installed snapshots, and deletes those of deleted replicas, until the node stops.
 pub(super) async fn hint_snapshots(kv: &Kv) {
-    let mut done = None;
+    let (mut done, mut orphans) = (None, Orphans::default());
     loop {
         let installed = Some(kv.replicas.shared.expiry_hints().installed());
         if done != installed {
@@ -128,7 +129,10 @@ pub(super) async fn hint_snapshots(kv: &Kv) {
                 }
             }
         }
-        sleep(POLL_INTERVAL).await;
+        if let Err(error) = orphans.step(kv).await {
+            tracing::error!(%error, "cannot delete the expiry hints of deleted replicas");
+        }
+        sleep(if orphans.is_in_pass() { PACE } else { POLL_INTERVAL }).await;
     }
 }
 
