@@ -85,6 +85,9 @@ impl PathWatch {
         if paths.len() > peers.len() {
             let directory = self.0.inner.catalog.current();
             paths.retain(|peer, _| directory.node(*peer).is_some() && !directory.is_gone(*peer));
+            drop(paths);
+            // The task of a link ends with its queue.
+            self.0.inner.links.lock().retain(|(peer, _), _| !directory.is_gone(*peer));
         }
     }
 }

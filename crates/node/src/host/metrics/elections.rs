@@ -37,6 +37,7 @@ impl Elections {
             }
             seen = now;
         }
+        self.deposed.lock().remove(&group.range());
     }
 
     pub(super) fn times_deposed(&self, range: RangeId) -> u32 {

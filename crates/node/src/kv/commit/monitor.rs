@@ -26,7 +26,12 @@ const _: () = assert!(PREPARE_MAX.as_millis() + CHECK_EVERY.as_millis() < STUCK_
 /// Returns the job to run every [`CHECK_EVERY`]. A range with a record is never quiet.
 pub(crate) fn job(kv: Arc<Kv>) -> impl FnMut() + Send + 'static {
     let mut first_seen: BTreeMap<OperationId, Instant> = BTreeMap::new();
+    let mut version = 0;
     move || {
+        let directory = kv.cluster.catalog.current();
+        if std::mem::replace(&mut version, directory.version()) != directory.version() {
+            kv.transactions.leaders.lock().retain(|range, _| directory.range(*range).is_some());
+        }
         let (now, earlier) = (Instant::now(), std::mem::take(&mut first_seen));
         let (mut checked, mut awaited) = (BTreeSet::new(), BTreeSet::new());
         for handle in kv.replicas.awake() {
