@@ -139,6 +139,16 @@ impl Token {
         self.deps.forget_stable(stable, is_applied);
     }
 
+    /// Lets `remove` drop dependencies that every base meets. Such writes need no fold, so `remove` is applied to the
+    /// session's own writes too.
+    pub fn forget_retired(&mut self, remove: impl Fn(&mut Dependencies)) {
+        remove(&mut self.deps);
+        let mut own =
+            Dependencies { seen: std::mem::take(&mut self.own), ..Dependencies::default() };
+        remove(&mut own);
+        self.own = own.seen;
+    }
+
     /// Drops the entries that the floor of their keyspace covers, and keeps at most [`SESSION_RANGES_MAX`].
     pub fn shorten(&mut self, keyspace_of: impl Fn(RangeId) -> Option<KeyspaceId>) {
         if self.deps.log.len() > SESSION_RANGES_MAX || !self.deps.floors.by_keyspace().is_empty() {
@@ -163,16 +173,22 @@ impl Token {
     }
 
     /// Merges the token of a reply. `sent` is the token of the request, an earlier state of this session.
-    /// Dependencies that are in `sent` and not in the reply have become stable, so they are dropped here too.
+    /// Dependencies that are in `sent` and not in the reply are stable or retired, so they are dropped here too.
     ///
     /// # Errors
     /// As [`Token::join`].
     pub fn merge_reply(&mut self, sent: &Self, reply: &Self) -> Result<(), Error> {
-        let Dependencies { seen, log, .. } = &mut self.deps;
+        let Dependencies { seen, log, floors } = &mut self.deps;
+        for (known, sent, replied) in
+            [(seen, &sent.deps.seen, &reply.deps.seen), (&mut self.own, &sent.own, &reply.own)]
+        {
+            known.by_node.retain(|(node, origin_ts)| {
+                *origin_ts > sent.of(*node) || *origin_ts <= replied.of(*node)
+            });
+        }
         let (sent, replied) = (&sent.deps, &reply.deps);
-        seen.by_node.retain(|(node, origin_ts)| {
-            *origin_ts > sent.seen.of(*node) || *origin_ts <= replied.seen.of(*node)
-        });
+        // The join restores each floor that the reply still has.
+        floors.retain(|keyspace, floor| floor > sent.floors.of(keyspace));
         log.retain(|entry| {
             let is_in = |deps: &Dependencies| deps.exact(entry.range) >= entry.commit_ts;
             !is_in(sent) || is_in(replied)
@@ -568,5 +584,23 @@ mod tests {
             hex,
             "010707070707070707070707070707070701140500000000000001e80702000001040101e807020000010301b0090000ab47c0c4aee4c512ec08f2439f883175"
         );
+    }
+
+    #[test]
+    fn a_session_with_parallel_requests_forgets_retired_writes_and_floors() {
+        let use_ids = |token: &mut Token, id: u32| {
+            let at = CommitTimestamp { time: Timestamp(id.into()), node: NodeId(id) };
+            token.observe_own_write(at.node, at.time);
+            token.deps.floors.raise(KeyspaceId(id), at);
+        };
+        let mut reply = Token::new(ClusterIdentity { id: ClusterId([1; 16]), incarnation: 1 });
+        use_ids(&mut reply, 17);
+        let mut sent = reply.clone();
+        use_ids(&mut sent, 16);
+        let mut session = sent.clone();
+        use_ids(&mut session, 18);
+        session.merge_reply(&sent, &reply).unwrap();
+        use_ids(&mut reply, 18);
+        assert_eq!(session, reply);
     }
 }

@@ -17,6 +17,7 @@ use crate::options::KeyspaceOptions;
 use crate::record::{
     KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord, RecordError, key,
 };
+use crate::retired::Retirements;
 use crate::users::{Role, User, Users};
 
 /// The nodes, keyspaces, ranges and users of the cluster, as of one log entry of the meta range.
@@ -43,6 +44,7 @@ pub struct Directory {
     users: Users,
     /// The homes, decoded from those rows.
     pub(crate) homes: HomeIndex,
+    pub(crate) retirements: Retirements,
 }
 
 /// The rows of the meta range do not form a valid directory.
@@ -131,11 +133,15 @@ impl Directory {
                 directory.add_range(range);
             }
         }
-        for child in ranges.into_values().filter(|range| range.epoch > Epoch(1)) {
-            if active.iter().any(|keyspace| keyspace.id == child.keyspace) {
+        for child in std::mem::take(&mut ranges).into_values() {
+            if child.epoch > Epoch(1) && active.iter().any(|keyspace| keyspace.id == child.keyspace)
+            {
                 directory.add_range(child);
+            } else {
+                ranges.insert(child.id, child);
             }
         }
+        directory.retirements = Retirements::read(&directory, &directory.other_rows, ranges)?;
         directory.shrink_parents();
         directory.homes = HomeIndex::read(&directory, &directory.other_rows)?;
         Ok(directory)
@@ -239,7 +245,9 @@ impl Directory {
         let ranges = self.ranges.values().filter(|of| of.id != RangeId::META || self.has_meta_row);
         let ranges = ranges.map(|of| row(key::range(of.id), self.row_of(of)));
         let other_rows = self.other_rows.iter().map(|(key, value)| (key.clone(), value.clone()));
-        nodes.chain(keyspaces).chain(ranges).chain(other_rows).collect()
+        let dropped =
+            self.retirements.ranges.iter().map(|(id, range)| row(key::range(*id), range.encode()));
+        nodes.chain(keyspaces).chain(ranges).chain(dropped).chain(other_rows).collect()
     }
 
     /// All nodes except those that are gone, ordered by id.
@@ -327,9 +335,17 @@ impl Directory {
         self.keyspaces.values().filter(|keyspace| keyspace.state == KeyspaceState::Active)
     }
 
-    /// Whether a keyspace is known to be dropped. The record is replaced when its name is used again.
+    /// The records of dropped keyspaces. Each stays until it is retired, or its name is used again.
+    pub fn dropped_keyspaces(&self) -> impl Iterator<Item = &KeyspaceRecord> {
+        self.keyspaces
+            .values()
+            .map(|record| &**record)
+            .filter(|record| record.state == KeyspaceState::Dropped)
+    }
+
+    /// Whether a keyspace is known to be dropped.
     pub fn was_dropped(&self, id: KeyspaceId) -> bool {
-        self.keyspaces.values().any(|of| of.id == id && of.state == KeyspaceState::Dropped)
+        self.retirements.was_dropped(id)
     }
 
     /// Looks up an active keyspace by name. If `known` is set, the keyspace must have that id.

@@ -71,5 +71,6 @@ fn records() {
             || KeyspaceRecord::decode(value).is_ok()
             || RangeRecord::decode(value).is_ok()
             || Move::decode(value).is_ok()
+            || crate::Retired::decode(value).is_ok()
     });
 }

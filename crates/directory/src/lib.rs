@@ -34,6 +34,7 @@ mod moves;
 mod options;
 mod record;
 mod restore;
+mod retired;
 mod users;
 
 pub use backups::BackupRecord;
@@ -51,6 +52,7 @@ pub use record::{
     RecordError, RegionReplicas, key,
 };
 pub use restore::{is_restore_keyspace, restore_keyspace};
+pub use retired::Retired;
 pub use users::{ANONYMOUS, Intent, ROOT, Right, Role, TokenHash, User, Users};
 
 #[cfg(doc)]

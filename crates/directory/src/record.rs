@@ -140,6 +140,19 @@ pub mod key {
         make(NEXT, &format!("max-size/{:010}", keyspace.0))
     }
 
+    /// The key of the [retired ids](crate::Retired).
+    pub fn retired() -> Key {
+        make(NEXT, "retired")
+    }
+
+    pub(crate) const DROPPING: &str = "next/dropping/";
+
+    /// The key of the marker that precedes the drop of an active keyspace. Once that keyspace is not active, the marker
+    /// proves the drop, even if a new keyspace has taken the name.
+    pub fn dropping(keyspace: KeyspaceId) -> Key {
+        make(DROPPING, &format!("{:010}", keyspace.0))
+    }
+
     pub(crate) const USER: &str = "next/user/";
     pub(crate) const ROLE: &str = "next/role/";
 

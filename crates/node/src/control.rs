@@ -10,6 +10,7 @@
 //! | [`loads`], [`split`] | a range's leader | split large and hot ranges, and finish interrupted splits |
 //! | [`sizes`] | a range's leader | measures the keyspaces that have a size limit |
 //! | [`planner`] | the meta range's leader | decides which replicas move |
+//! | [`retirement`] | the meta range's leader | lets tokens omit dropped ranges and departed nodes |
 //!
 //! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there,
 //! after [`recovery`] if the node was started for one.
@@ -33,6 +34,7 @@ pub(crate) mod planner;
 pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod recovery;
+pub(crate) mod retirement;
 mod sizes;
 pub(crate) mod split;
 pub(crate) mod table_removal;
@@ -94,5 +96,6 @@ impl Control {
         tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(self)));
         tasks.spawn("apply samples", loads::sample_applies(Arc::clone(kv)));
         tasks.spawn("announce", announce::run(Arc::clone(kv)));
+        tasks.spawn("retirement", retirement::run(Arc::clone(kv)));
     }
 }

@@ -38,7 +38,6 @@ pub(crate) mod watch;
 pub(crate) mod write;
 pub(crate) mod write_ids;
 
-use std::cell::LazyCell;
 use std::sync::Arc;
 
 use latitude_consistency::Token;
@@ -144,7 +143,8 @@ impl Kv {
         let replicas = self.streams.applied_by_all();
         let is_applied = |range, _, commit_ts| replicas.have(range, commit_ts);
         session.forget_stable(&self.streams.stable_among(&session.deps().seen), is_applied);
-        let directory = LazyCell::new(|| self.cluster.catalog.current());
+        let directory = self.cluster.catalog.current();
+        session.forget_retired(|deps| directory.retired().remove_from(deps));
         session.shorten(|range| {
             directory.floor_id(range).filter(|_| directory.enabled_level() >= REGIONS_LEVEL)
         });

@@ -39,6 +39,7 @@ mod ranges;
 mod receiving;
 mod recent;
 mod retention;
+mod retired;
 mod seal;
 mod sending;
 mod sequencer;

@@ -41,6 +41,11 @@ impl Applied {
         replicas.into_iter().map(of).min().unwrap_or_default()
     }
 
+    /// Drops the reports of nodes that have left.
+    pub fn retain_nodes(&mut self, stays: impl Fn(NodeId) -> bool) {
+        self.reports.values_mut().for_each(|reports| reports.retain(|node, _| stays(*node)));
+    }
+
     /// Drops the reports about ranges that are not on this node.
     pub fn retain(&mut self, is_here: impl Fn(RangeId) -> bool) {
         self.reports.retain(|range, _| is_here(*range));

@@ -76,6 +76,11 @@ impl Followers {
         nodes.into_iter().map(reported).min().unwrap_or(Timestamp(u64::MAX))
     }
 
+    /// Drops the reports of nodes that have left.
+    pub fn retain(&mut self, stays: impl Fn(&NodeId) -> bool) {
+        self.reports.retain(|node, _| stays(node));
+    }
+
     /// Each node with its report.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Report)> {
         self.reports.iter().map(|(node, report)| (*node, report))

@@ -43,6 +43,8 @@ pub(crate) struct Chains {
     pub(crate) nodes: RefCell<Vec<u32>>,
     /// The node that gets most reads, and few writes.
     pub(crate) lagging: Cell<u32>,
+    /// A keyspace through which writers pass their causes to new sessions. If it is set, sessions outlast their chains.
+    pub(crate) relay: Option<String>,
     /// A chain's name is its index.
     chains: RefCell<Vec<Chain>>,
     /// The chains that a reader has edited. Later replies prove nothing.
@@ -90,6 +92,7 @@ impl Chains {
             shape,
             nodes: RefCell::new(nodes),
             lagging: Cell::new(lagging),
+            relay: None,
             chains: RefCell::default(),
             edited: RefCell::default(),
             replies: RefCell::default(),
@@ -192,17 +195,20 @@ impl Chains {
 
 impl Actor<'_> {
     async fn write(mut self, levels: &[Level]) -> Result<()> {
-        self.write_chain(levels, 2).await;
+        let mut token = self.write_chain(levels, 2, Bytes::new()).await;
         sleep(REST).await;
         loop {
-            self.write_chain(levels, STEPS_MAX).await;
+            if self.shared.relay.is_none() {
+                token.clear();
+            }
+            token = self.write_chain(levels, STEPS_MAX, token).await;
         }
     }
 
-    /// Writes one chain in a new session.
-    async fn write_chain(&mut self, levels: &[Level], steps: u32) {
+    /// Writes one chain in a session, and returns its last token.
+    async fn write_chain(&mut self, levels: &[Level], steps: u32, mut token: Bytes) -> Bytes {
         let shared = self.shared;
-        let (chain, mut step, mut token) = (shared.begin_chain(), 0, Bytes::new());
+        let (chain, mut step) = (shared.begin_chain(), 0);
         while step < steps && !shared.edited.borrow().contains(&chain) {
             self.pause(10..80).await;
             let (node, level) = (self.node(0.05), self.one_of(levels));
@@ -214,9 +220,32 @@ impl Actor<'_> {
             match reply {
                 Ok(reply) => (step, token) = (step + 1, reply.token),
                 Err(Failure::Rejected) => {}
-                Err(Failure::Unknown) => return,
+                Err(Failure::Unknown) => break,
             }
+            token = Box::pin(self.relay(node, &token)).await.unwrap_or(token);
         }
+        token
+    }
+
+    /// Sometimes returns a new session, which has the causes of `token` only through one row of the relay keyspace.
+    async fn relay(&mut self, node: u32, token: &Bytes) -> Option<Bytes> {
+        let shared = self.shared;
+        let keyspace = shared.relay.as_ref().filter(|_| self.random.random_ratio(1, 5))?;
+        let key = Bytes::from(self.random.random::<u64>().to_string());
+        let command = |operation, token| wire::Command {
+            keyspace: keyspace.clone(),
+            ..shared.command(Level::Causal, operation, token)
+        };
+        let put = Operation::Put(wire::Put {
+            key: key.clone(),
+            value: key.clone(),
+            ..Default::default()
+        });
+        self.send(node, command(put, token.clone())).await.ok()?;
+        let get = Operation::Get(wire::Get { key });
+        let reply = self.send(node, command(get, Bytes::new())).await.ok()?;
+        matches!(&reply.result, Some(wire::reply::Result::Get(got)) if got.value.is_some())
+            .then_some(reply.token)
     }
 
     async fn send(&self, node: u32, command: wire::Command) -> Result<wire::Reply, Failure> {

@@ -44,6 +44,7 @@ mod read_ahead;
 mod repair;
 mod restarts;
 mod rests;
+mod retirement;
 mod returns;
 mod script;
 mod sequential;

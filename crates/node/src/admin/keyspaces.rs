@@ -215,20 +215,22 @@ pub(crate) async fn drop_keyspace(
         ranges: Vec::new(),
         ..KeyspaceRecord::clone(keyspace)
     };
+    let marked = meta::compare_and_set(
+        kv,
+        &directory_key::dropping(keyspace.id),
+        None,
+        "true".into(),
+        deadline,
+    )
+    .await;
+    marked.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })?;
     if !meta::compare_and_set(kv, &dropped.key(), Some(keyspace.row()), dropped.row(), deadline)
         .await?
     {
         let message = "the keyspace was changed concurrently: check it and retry";
         return Err(Error::new(Reason::KeyspaceChanged, message));
     }
-    // Range records that remain after a failure are garbage, not data.
-    let keys: Vec<_> = directory
-        .ranges_in(keyspace.id, &KeySpan::all())
-        .map(|range| directory_key::range(range.id))
-        .collect();
-    try_join_all(keys.iter().map(|key| meta::delete_by(kv, key, deadline))).await.map_err(
-        |error| partly_done("the keyspace was dropped, but some of its records remain", error),
-    )?;
+    // The records of the ranges stay until `control::retirement` has saved their ids.
     prefer::forget(kv, keyspace.id).await;
     // Rows that stay do no harm, because the keyspace's id is never used again.
     let _ = options::write(kv, keyspace.id, &keyspace.options, &KeyspaceOptions::default()).await;
@@ -291,6 +293,8 @@ async fn publish(kv: &Kv, record: &KeyspaceRecord, deadline: Instant) -> Result<
         {
             Ok(())
         }
+        // A retirement may have deleted the old record in the meantime.
+        _ if meta::insert(kv, record, deadline).await? => Ok(()),
         _ => Err(exists(&record.name)),
     }
 }

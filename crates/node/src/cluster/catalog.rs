@@ -34,7 +34,7 @@ pub(crate) struct Catalog {
     is_local: Arc<AtomicBool>,
     /// Whether this node started with a whole directory from its store.
     is_restored: Arc<AtomicBool>,
-    /// The ranges of the keyspaces that were dropped since the node started.
+    /// The ranges of the keyspaces that an older release has dropped since this node started. It leaves no record.
     dropped: Arc<Mutex<BTreeSet<RangeId>>>,
 }
 
@@ -135,6 +135,7 @@ impl Catalog {
             if newer {
                 let dropped = current.ranges().filter(|range| {
                     directory.range(range.id).is_none()
+                        && !directory.was_range_dropped(range.id)
                         && directory.keyspaces().all(|keyspace| keyspace.id != range.keyspace)
                 });
                 self.dropped.lock().extend(dropped.map(|range| range.id));
@@ -144,9 +145,9 @@ impl Catalog {
         });
     }
 
-    /// Whether a range is known to have been dropped with its keyspace. The directory keeps no record of it.
+    /// Whether a range is known to have been dropped with its keyspace.
     pub(crate) fn is_dropped(&self, range: RangeId) -> bool {
-        self.dropped.lock().contains(&range)
+        self.current().was_range_dropped(range) || self.dropped.lock().contains(&range)
     }
 
     /// Waits until `wanted` returns a value for the directory.
@@ -251,13 +252,13 @@ pub(crate) fn to_wire(directory: &Directory) -> Vec<u8> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use latitude_directory::{Address, Change, NodeState};
     use latitude_types::{Epoch, NodeId, StoreId};
 
     use super::*;
 
-    fn founder(id: u32) -> NodeRecord {
+    pub(crate) fn founder(id: u32) -> NodeRecord {
         NodeRecord {
             id: NodeId(id),
             store: StoreId([id as u8; 16]),
@@ -268,7 +269,7 @@ mod tests {
         }
     }
 
-    fn meta() -> RangeRecord {
+    pub(crate) fn meta() -> RangeRecord {
         RangeRecord {
             id: RangeId::META,
             epoch: Epoch(1),

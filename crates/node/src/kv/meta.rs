@@ -114,7 +114,8 @@ pub(crate) async fn replace_range(
     replace_row(kv, &key::range(known.id), directory.stored(known), directory.row_of(record)).await
 }
 
-async fn replace_row(
+/// Like [`replace`], for any row.
+pub(crate) async fn replace_row(
     kv: &Kv,
     key: &Key,
     expected: Option<Vec<u8>>,
@@ -220,10 +221,29 @@ pub(crate) async fn compare_and_set(
     row: Vec<u8>,
     deadline: Instant,
 ) -> Result<bool, Error> {
+    set_if(kv, key, expected, Some(row), deadline).await
+}
+
+/// Deletes a record unless it has changed.
+pub(crate) async fn delete_unchanged(
+    kv: &Kv,
+    record: &impl Record,
+    deadline: Instant,
+) -> Result<(), Error> {
+    set_if(kv, &record.key(), Some(record.row()), None, deadline).await.map(drop)
+}
+
+async fn set_if(
+    kv: &Kv,
+    key: &Key,
+    expected: Option<Vec<u8>>,
+    row: Option<Vec<u8>>,
+    deadline: Instant,
+) -> Result<bool, Error> {
     let operation = Operation::CompareAndSet(v1::CompareAndSet {
         key: wire_key(key),
         expected: Some(expected.map_or(Expected::Absent(true), |row| Expected::Value(row.into()))),
-        new_value: Some(row.into()),
+        new_value: row.map(Bytes::from),
     });
     match execute(kv, operation, deadline).await? {
         Some(reply::Result::CompareAndSet(result)) => Ok(result.applied),

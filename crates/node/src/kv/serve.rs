@@ -111,7 +111,7 @@ impl Serving<'_> {
         Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
-    /// Returns the session's dependencies for a write, without those that are stable on all replicas.
+    /// Returns the session's dependencies for a write, without those that are retired, or stable on all replicas.
     pub(super) fn session_deps(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut deps = session.deps().clone();
@@ -120,10 +120,11 @@ impl Serving<'_> {
         deps.forget_stable(&here.stable_among(&deps.seen), |range, _, commit_ts| {
             replicas.have(range, commit_ts)
         });
+        let directory = self.kv.cluster.catalog.current();
+        directory.retired().remove_from(&mut deps);
         if deps.log.is_empty() && deps.floors.is_empty() {
             return deps;
         }
-        let directory = self.kv.cluster.catalog.current();
         if directory.enabled_level() < REGIONS_LEVEL {
             deps.downgrade();
             return deps;

@@ -116,7 +116,7 @@ pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
         let directory = replicas.cluster.catalog.current();
         let current = directory.keyspaces().map(|keyspace| keyspace.id).collect();
         if !std::mem::replace(&mut keyspaces, current).is_subset(&keyspaces) {
-            // Rows and sessions still name the ranges of a dropped keyspace. After a restart they count as floors.
+            // The scopes of a dropped keyspace count as common floors, and so do its ranges that left no record.
             let time = replicas.host.clock.hybrid().peek();
             in_use.add_common(CommitTimestamp { time, node: NodeId(u32::MAX) });
         }

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use latitude_directory::Directory;
+use latitude_directory::{Directory, Retired};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_streams::{Applied, Members};
@@ -98,6 +98,13 @@ impl Logs {
         if let Some((_, reported)) = self.persisted.remove(&range) {
             self.behind.insert(range, reported);
         }
+    }
+
+    /// Forgets the reports about retired ranges. Any other range may return to this node.
+    pub(super) fn forget_retired(&mut self, retired: &Retired) {
+        self.invalidate();
+        self.behind.retain(|range, _| !retired.has_range(*range));
+        self.reported.retain_nodes(|node| !retired.has_node(node));
     }
 
     /// Marks `by_all` as outdated.

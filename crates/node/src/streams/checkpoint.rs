@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use latitude_directory::Retired;
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_streams::{Members, Report, Spans};
 use latitude_types::{
@@ -140,6 +141,15 @@ impl Checkpoint {
         self.peers = self.members.peers(|_| true);
     }
 
+    /// Forgets retired ranges and nodes. No read waits for a sealed origin, so its V binds no replica.
+    pub(super) fn forget_retired(&mut self, retired: &Retired) {
+        self.logs.forget_retired(retired);
+        self.received.retain(|node, _| !retired.has_node(*node));
+        for timestamps in [&mut self.persisted, &mut self.stable] {
+            timestamps.by_node.retain(|(node, _)| !retired.has_node(*node));
+        }
+    }
+
     /// Overrides the set of nodes that share a range with this node.
     #[cfg(test)]
     pub(super) fn share_with(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
@@ -154,7 +164,7 @@ impl Checkpoint {
 
 /// Writes a checkpoint every [`PERSIST_INTERVAL`] until the node stops.
 pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
-    let mut visits = Visits::default();
+    let (mut visits, mut forgotten) = (Visits::default(), Retired::default());
     loop {
         sleep(PERSIST_INTERVAL).await;
         let directory = replicas.cluster.catalog.current();
@@ -166,6 +176,12 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
         if let Err(error) = streams.persist(logs).await {
             tracing::warn!(%error, "cannot persist the stream checkpoint; will retry");
             visits = Visits::default();
+        }
+        if *directory.retired() != forgotten {
+            match streams.forget_retired(directory.retired()) {
+                Ok(()) => forgotten = directory.retired().clone(),
+                Err(error) => tracing::warn!(%error, "cannot delete old checkpoints; will retry"),
+            }
         }
         streams.update_applied_by_all(&directory);
     }

@@ -100,7 +100,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             }
             () = sleep(pause) => {}
         }
-        let stable = streams.all_stable();
+        let stable = streams.stable_or_retired(&replicas.cluster.catalog.current());
         let mut handles = visits.next(&replicas);
         // A pass only reads until it finds a row to remove, so its range may be quiescent and absent from
         // `visits`.

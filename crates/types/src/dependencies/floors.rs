@@ -72,6 +72,11 @@ impl Floors {
         }
     }
 
+    /// Keeps the common floor, and those floors of keyspaces for which `keep` returns true.
+    pub fn retain(&mut self, keep: impl Fn(KeyspaceId, CommitTimestamp) -> bool) {
+        self.by_keyspace.retain(|(keyspace, floor)| keep(*keyspace, *floor));
+    }
+
     /// The floors that are above those of `known`.
     pub(super) fn beyond(&self, known: &Self) -> Self {
         let higher =

@@ -6,7 +6,7 @@ use latitude_consensus::inspect::{self, Applied};
 use latitude_node::Node;
 use latitude_range::{OriginState, RangeMeta};
 use latitude_storage::{Column, View, key};
-use latitude_types::{RangeId, ReplicaId};
+use latitude_types::{KeySpan, NodeId, RangeId, ReplicaId};
 
 use super::{Cluster, NO_PANIC};
 
@@ -71,6 +71,26 @@ impl Cluster {
     pub(crate) fn first_range(&self, node: u32, keyspace: &str) -> Option<RangeId> {
         let directory = self.running(node)?.directory();
         Some(directory.range_at(directory.keyspace(keyspace, None).ok()?.id, b"")?.id)
+    }
+
+    /// Allows the deletion of all ranges that a keyspace has in a node's directory, and returns them.
+    pub fn expect_drop(&self, node: u32, keyspace: &str) -> Option<Vec<RangeId>> {
+        let directory = self.running(node)?.directory();
+        let keyspace = directory.keyspace(keyspace, None).ok()?.id;
+        let ranges: Vec<_> =
+            directory.ranges_in(keyspace, &KeySpan::all()).map(|range| range.id).collect();
+        ranges.iter().for_each(|range| self.range_dropped(*range));
+        Some(ranges)
+    }
+
+    /// Whether a node's directory has retired a range and another node, and has no old rows left.
+    pub(crate) fn has_retired(&self, node: u32, range: RangeId, departed: u32) -> bool {
+        self.running(node).map(|node| node.directory()).is_some_and(|directory| {
+            let retired = directory.retired();
+            retired.has_range(range)
+                && retired.has_node(NodeId(departed))
+                && !directory.awaits_retirement()
+        })
     }
 
     /// The voters of a range at its most advanced replica. The first is the leader.

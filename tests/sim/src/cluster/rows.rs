@@ -71,6 +71,44 @@ impl Cluster {
         Some(counts)
     }
 
+    /// The number of expiry hints in a node's store.
+    pub fn expiry_hints(&self, node: u32) -> usize {
+        self.count_rows(node, Column::Node, |row_key, _| {
+            key::node::decode_expiry(row_key).is_some()
+        })
+    }
+
+    /// Whether a node's store has the commit timestamp that the node has reported for a range.
+    pub fn has_report(&self, node: u32, range: RangeId) -> bool {
+        self.count_rows(node, Column::Node, |row_key, _| {
+            key::node::decode_applied(row_key) == Some(range)
+        }) > 0
+    }
+
+    /// The number of values in a node's store whose dependencies list a range.
+    pub fn rows_depending_on(&self, node: u32, range: RangeId) -> usize {
+        self.count_rows(node, Column::Base, |row_key, row| {
+            decode(row_key).is_some_and(|row| row.kind == RowKind::Value)
+                && ValueRow::decode(row)
+                    .is_ok_and(|row| row.deps.log.iter().any(|entry| entry.range == range))
+        })
+    }
+
+    fn count_rows(
+        &self,
+        node: u32,
+        column: Column,
+        counts: impl Fn(&[u8], &[u8]) -> bool,
+    ) -> usize {
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade();
+        let engine = engine.expect("the node is up");
+        engine
+            .scan(column, Scan::all())
+            .flatten()
+            .filter(|(row_key, row)| counts(row_key, row))
+            .count()
+    }
+
     /// The size of the Raft logs in a node's store; 0 while it is down.
     pub fn log_bytes(&self, node: u32) -> u64 {
         let Some(engine) = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade() else {

@@ -6,9 +6,12 @@
 //!   an origin lags ─▶ the move begins, and a member lags ─▶ crash or probed cut at one step ─▶ heal ─▶ all agree
 //! ```
 //!
+//! An odd seed ends with a [`retirement`].
+//!
 //! The run continues after a violation where it can, and reports all violations together.
 
 mod plan;
+mod retirement;
 mod round;
 
 use std::collections::BTreeMap;
@@ -83,7 +86,11 @@ fn play_rounds(cluster: &mut Cluster, plan: &Plan, findings: &mut Findings) -> R
             .and_then(|()| directories_agree(cluster))
             .with_context(|| format!("in {round:?}"))?;
     }
-    converge(cluster)
+    converge(cluster)?;
+    if plan.layout.seed.is_multiple_of(2) {
+        return Ok(());
+    }
+    retirement::play(cluster, &plan.rounds[0], findings).context("in the retirement")
 }
 
 fn create_keyspaces(cluster: &mut Cluster, plan: &Plan) -> Result<()> {

@@ -31,7 +31,7 @@ use crate::cluster::incarnations;
 use crate::cluster::peers::{
     CLOCK_REFUSED, Compressor, Decompressor, PART_LEN_MIN, REPORT_INTERVAL, STORE_REMOVED,
 };
-use crate::control::{Control, health, loads, members};
+use crate::control::{Control, health, loads, members, retirement};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
@@ -246,6 +246,7 @@ impl Peer {
             MessageKind::Page => self.page(call, body),
             MessageKind::Fold => self.fold(call, body),
             MessageKind::Survey => self.survey(call),
+            MessageKind::Reconciled => self.reconciled(call),
         }
     }
 
@@ -335,6 +336,11 @@ impl Peer {
         let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
         self.control.streams.on_nudge(self.id, number);
         Reply::Ready(call.success(Bytes::new()))
+    }
+
+    fn reconciled(&self, call: Call) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move { call.outcome(retirement::report(&kv).await) }))
     }
 
     fn audit(&self, call: Call, body: Bytes) -> Reply {

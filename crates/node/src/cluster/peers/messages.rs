@@ -147,6 +147,13 @@ impl Peers {
             .map_err(|error| TransportError(format!("{}: {error}", replica.node)))
     }
 
+    /// Requests how far a node's store follows the directory.
+    pub(crate) async fn reconciled(&self, node: NodeId) -> Result<pb::Reconciled, TransportError> {
+        let (kind, to) = (pb::MessageKind::Reconciled, ReplicaId { node, ..ReplicaId::default() });
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, Bytes::new()).await?;
+        pb::Reconciled::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
     /// Requests a node's load report.
     pub(crate) async fn load(
         &self,

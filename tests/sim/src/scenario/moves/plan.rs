@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::{Crash, Layout, MoveStep};
+use crate::cluster::{Cluster, Crash, Layout, MoveStep};
 use crate::seeds::derive;
 
 const LAG_MAX: Duration = Duration::from_secs(5);
@@ -165,6 +165,13 @@ impl RoundPlan {
 }
 
 impl Lag {
+    pub(super) fn begin(self, cluster: &mut Cluster, from: u32, to: u32) {
+        match self.lane {
+            Some(lane) => cluster.delay_lane(from, to, lane, self.delay),
+            None => cluster.delay(from, to, self.delay),
+        }
+    }
+
     fn draw(usual: Class, layout: &Layout, random: &mut SmallRng) -> Self {
         let any = one_of(
             [Class::Heartbeat, Class::Raft, Class::Bulk, Class::Stream, Class::Forward],

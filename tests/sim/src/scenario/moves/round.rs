@@ -156,10 +156,7 @@ impl<'a> Round<'a> {
     }
 
     fn lag(&mut self, (from, to): (u32, u32), lag: Lag) {
-        match lag.lane {
-            Some(lane) => self.cluster.delay_lane(from, to, lane, lag.delay),
-            None => self.cluster.delay(from, to, lag.delay),
-        }
+        lag.begin(self.cluster, from, to);
         self.chains.lagging.set(to);
     }
 
