@@ -6,4 +6,6 @@ export default defineConfig(globalIgnores(["dist", "src/generated"]), js.configs
   files: ["**/*.ts"],
   extends: [ts.configs.recommendedTypeChecked],
   languageOptions: { parserOptions: { projectService: true } },
+  // The client takes these from wait.ts, so that fake timers do not stop it.
+  rules: { "no-restricted-globals": ["error", "setTimeout", "clearTimeout", "setImmediate", "performance"] },
 });

@@ -73,7 +73,14 @@ class Connection:
         def call() -> None:
             try:
                 invoke: Any = self._channel.unary_unary(f"/latitude.v1.{method}")
-                outcome = invoke(request, timeout=seconds, metadata=self._headers)
+                # gRPC would add a timeout to `time.time()`, which a test may have frozen in the past.
+                future, ended = invoke.future(request, metadata=self._headers), threading.Event()
+                future.add_done_callback(lambda _: ended.set())
+                if not ended.wait(min(seconds, threading.TIMEOUT_MAX)):
+                    future.cancel()
+                outcome = future.result()
+            except grpc.FutureCancelledError:
+                outcome = unreachable(f"no reply in time from {self.address}", was_sent=True)
             except (grpc.RpcError, ValueError) as error:
                 outcome = self._failure(error)
             done(outcome)

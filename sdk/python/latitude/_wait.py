@@ -12,6 +12,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
+from types import BuiltinFunctionType
 from typing import Any, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -97,8 +98,10 @@ class TaskWaiter(Generic[T]):
         self._sleeper = (future, _wakeups.due)
         if self._value is not None:
             return self._value
+        # A test that replaces this clock, as freezegun does, stops the timers of the loop.
+        has_timers = isinstance(time.monotonic, BuiltinFunctionType)
         # A timer for each call would cost as much as the rest of the call.
-        if 1 <= seconds < 120:
+        if has_timers and 1 <= seconds < 120:
             tick, ticks = int((loop.time() + seconds) / _TICK_SECONDS) + 1, _wakeups.ticks
             sleepers = ticks.get(tick)
             if sleepers is None:
@@ -110,7 +113,7 @@ class TaskWaiter(Generic[T]):
             finally:
                 sleepers.discard(future)
             return self._value
-        timer = loop.call_later(seconds, _wake, future)
+        timer = loop.call_later(seconds, _wake, future) if has_timers else _wake_from_thread(seconds, future)
         try:
             await future
         finally:
@@ -121,6 +124,17 @@ class TaskWaiter(Generic[T]):
 def _wake(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
+
+
+def _wake_from_thread(seconds: float, future: asyncio.Future[None]) -> threading.Timer:
+    def wake() -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            future.get_loop().call_soon_threadsafe(_wake, future)
+
+    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), wake)
+    timer.daemon = True
+    timer.start()
+    return timer
 
 
 def _wake_each(futures: Iterable[asyncio.Future[None]]) -> None:

@@ -1,6 +1,6 @@
 /** One gRPC connection. Its messages are bytes. */
 
-import { isIP } from "node:net";
+import { isIP, isIPv4 } from "node:net";
 
 import { fromBinary } from "@bufbuild/protobuf";
 import { BinaryReader } from "@bufbuild/protobuf/wire";
@@ -41,7 +41,9 @@ export class Connection {
     // gRPC sends the host as the TLS server name, which must not be an IP address. `Tls` still verifies the host.
     const name = tls && isIP(host) ? { "grpc.ssl_target_name_override": "latitude.invalid" } : {};
     const credentials = tls?.credentials(host) ?? grpc.credentials.createInsecure();
-    this.#client = new grpc.Client(`dns:///${address}`, credentials, { ...OPTIONS, ...name });
+    // Even for an IP address, the DNS resolver waits for a timer, which a test may have faked.
+    const target = isIPv4(host) ? `ipv4:${address}` : `dns:///${address}`;
+    this.#client = new grpc.Client(target, credentials, { ...OPTIONS, ...name });
     if (authorization) this.#metadata.set("authorization", authorization);
   }
 

@@ -10,7 +10,7 @@ import type { Level, OperationId } from "./generated/latitude/v1/types_pb.js";
 import type { Ids } from "./ids.js";
 import { GRACE_MS, Parts, PATIENCE_MS, Progress } from "./progress.js";
 import type { Session, Slot } from "./session.js";
-import { now } from "./wait.js";
+import { now, real } from "./wait.js";
 
 const FRAME_COMMANDS_MAX = 1024;
 const FRAME_BYTES = 1 << 20;
@@ -147,7 +147,7 @@ export class Link {
     if (this.#frameCommands === FRAME_COMMANDS_MAX || this.#frameBytes + length > FRAME_BYTES) this.#flush();
     if (this.#frameCommands++ === 0) {
       this.#lastFrame++;
-      setImmediate(() => this.#flush());
+      real.setImmediate(() => this.#flush());
     }
     this.#frameBytes += length;
     // Protobuf messages merge when they are concatenated.

@@ -9,7 +9,6 @@
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { setImmediate } from "node:timers/promises";
 import { types } from "node:util";
 
 import { create } from "@bufbuild/protobuf";
@@ -27,7 +26,7 @@ import type { Bounds, Expiring, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
 import { marked, type Scan, type Seen, select } from "./scan.js";
 import { contains, covers } from "./span.js";
-import { now, sleep } from "./wait.js";
+import { now, real, sleep } from "./wait.js";
 import { warn } from "./warn.js";
 
 // The first and the longest pause before a function runs again.
@@ -298,7 +297,7 @@ export class Transaction {
       throw invalid("the transaction's function returned a generator, whose code has not run: use an async function");
     }
     // A promise that waits for no request can show itself before the commit.
-    await setImmediate();
+    await new Promise((resolve) => real.setImmediate(resolve));
     if (this.#isUnfinished) throw invalid(USED_LATE);
   }
 

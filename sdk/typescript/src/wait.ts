@@ -1,22 +1,34 @@
 /** Clocks, and waits that end at a timeout or an abort. Times are in milliseconds. */
 
+import { performance } from "node:perf_hooks";
+import { clearTimeout, setImmediate, setTimeout } from "node:timers";
+
 import { cancelled } from "./errors.js";
 
 const TIMER_MS_MAX = 2 ** 31 - 1;
 
+/** The clocks and timers from before a test can fake them. The nodes run in real time, so the client must too. */
+export const real = {
+  monotonic: performance.now.bind(performance),
+  wall: Date.now,
+  setTimeout,
+  clearTimeout,
+  setImmediate,
+};
+
 /** The monotonic clock. It may stop while the machine sleeps. */
 export function now(): number {
-  return performance.now();
+  return real.monotonic();
 }
 
 /** A point in time on both clocks, because only the wall clock counts the time that the machine sleeps. */
 export class Moment {
   readonly monotonic = now();
-  readonly #wall = Date.now();
+  readonly #wall = real.wall();
 
   /** An upper bound on the time since then. */
   get age(): number {
-    return Math.max(now() - this.monotonic, Date.now() - this.#wall);
+    return Math.max(now() - this.monotonic, real.wall() - this.#wall);
   }
 }
 
@@ -38,13 +50,14 @@ export function onAbort(signal: AbortSignal, listener: () => void): () => void {
 export function within<T>(promise: Promise<T>, ms: number, signal?: AbortSignal): Promise<T | undefined> {
   return new Promise((resolve, reject) => {
     const ending = <V>(settle: (value: V) => void, value: V) => {
-      clearTimeout(timer);
+      real.clearTimeout(timer);
       forget?.();
       settle(value);
     };
     // Timers run before I/O. After a blocked event loop, replies that have arrived must win.
-    const expire = () => setImmediate(() => ending(resolve, undefined));
-    const timer = ms === Infinity ? undefined : setTimeout(expire, Math.min(Math.max(Math.ceil(ms), 0), TIMER_MS_MAX));
+    const expire = () => real.setImmediate(() => ending(resolve, undefined));
+    const delayMs = Math.min(Math.max(Math.ceil(ms), 0), TIMER_MS_MAX);
+    const timer = ms === Infinity ? undefined : real.setTimeout(expire, delayMs);
     const forget = signal && onAbort(signal, () => ending(reject, cancelled(signal)));
     if (signal?.aborted) ending(reject, cancelled(signal));
     promise.then(

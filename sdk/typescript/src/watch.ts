@@ -15,7 +15,7 @@ import type { Pooled } from "./pool.js";
 import { decodePosition, encodePosition, type Position } from "./position.js";
 import { Parts } from "./progress.js";
 import { caughtUp, events, type WatchEvent } from "./results.js";
-import { now, onAbort, sleep, within } from "./wait.js";
+import { now, onAbort, real, sleep, within } from "./wait.js";
 
 // A node sends a frame at least once a second.
 const SILENCE_MS = 4000;
@@ -65,7 +65,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
     this.#returned = this.#received;
     this.#beginsNow = !this.#request.initial;
-    this.#startTimer = setTimeout(() => this.#end(this.#failure.toError()), Math.min(timeoutMs, 2 ** 31 - 1));
+    this.#startTimer = real.setTimeout(() => this.#end(this.#failure.toError()), Math.min(timeoutMs, 2 ** 31 - 1));
     this.#forgetSignals = [onAbort(context.nodes.closed, () => this.close())];
     if (signal) this.#forgetSignals.push(onAbort(signal, () => this.#end(cancelled(signal))));
     if (signal?.aborted) this.#end(cancelled(signal));
@@ -120,7 +120,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     const isForeign = this.#context.nodes.isForeign && isTemporary(error);
     this.#error = isForeign ? new LatitudeError("POSITION_FOREIGN", FOREIGN) : error;
     this.#events = [];
-    clearTimeout(this.#startTimer);
+    real.clearTimeout(this.#startTimer);
     this.#forgetSignals.forEach((forget) => forget());
     this.#closing.abort();
     this.#wake();
@@ -259,7 +259,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     if (this.#closing.signal.aborted) return;
     let { token, marks } = this.#received;
     this.#isReady ||= frame.caughtUp || !this.#beginsNow;
-    if (this.#isReady) clearTimeout(this.#startTimer);
+    if (this.#isReady) real.clearTimeout(this.#startTimer);
     if (frame.position.length) marks = Buffer.concat([frame.positionContinues ? marks : EMPTY, frame.position]);
     if (frame.token.length) token = frame.token;
     this.#received = { token, marks };

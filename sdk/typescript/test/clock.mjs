@@ -1,17 +1,17 @@
 // Tests of the clock that need control of time. The conformance suite runs them after a build.
 
 import assert from "node:assert/strict";
-import { performance } from "node:perf_hooks";
 import { test } from "node:test";
 
 import { Ids } from "../dist/ids.js";
+import { real } from "../dist/wait.js";
 
 const START = 1_000_000;
 
 test("a lower reading moves the estimate only a little, and does not hide a sleep", ({ mock }) => {
   let [monotonic, wall] = [0, 0];
-  mock.method(performance, "now", () => monotonic);
-  mock.method(Date, "now", () => wall);
+  mock.method(real, "monotonic", () => monotonic);
+  mock.method(real, "wall", () => wall);
   for (const { after, slept = 0, behind, lowered, epoch = 0 } of [
     { after: 320, behind: 500, lowered: 10 },
     { after: 60_000, behind: 500, lowered: 50 },

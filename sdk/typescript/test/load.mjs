@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import { performance } from "node:perf_hooks";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
@@ -14,6 +13,7 @@ import { Outcome } from "../dist/generated/latitude/v1/types_pb.js";
 import { Link } from "../dist/link.js";
 import { Nodes } from "../dist/nodes.js";
 import { Session } from "../dist/session.js";
+import { real } from "../dist/wait.js";
 
 const REFUSAL = { code: 8, reason: "TOO_MANY_REQUESTS", outcome: Outcome.NOT_APPLIED, retryAfterMs: 200 };
 
@@ -30,9 +30,9 @@ class Scene {
   #timers = new Set();
 
   constructor(maxInFlight, seeds = ["a", "b"]) {
-    performance.now = Date.now = () => this.time;
-    globalThis.clearTimeout = (timer) => this.#timers.delete(timer);
-    globalThis.setTimeout = (fire, ms) => {
+    real.monotonic = real.wall = () => this.time;
+    real.clearTimeout = (timer) => this.#timers.delete(timer);
+    real.setTimeout = (fire, ms) => {
       const timer = { fire, due: this.time + ms };
       this.#timers.add(timer);
       return timer;
