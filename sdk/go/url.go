@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"latitude.invalid/sdk/internal/fixtures"
 )
 
 var hostPattern = regexp.MustCompile(`^(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?$`)
@@ -53,11 +55,15 @@ func parseURL(text, loginToken string) (*target, error) {
 	if t.seeds, err = parseSeeds(hosts); err != nil {
 		return nil, err
 	}
-	file := func(name string) string { return cmp.Or(given[name], os.Getenv("LATITUDE_"+strings.ToUpper(name))) }
+	getenv := os.Getenv
+	if fixtures.Include(t.seeds) {
+		getenv = func(string) string { return "" }
+	}
+	file := func(name string) string { return cmp.Or(given[name], getenv("LATITUDE_"+strings.ToUpper(name))) }
 	if t.tls, err = newTLSFiles(file("ca"), file("cert"), file("key")); err != nil {
 		return nil, err
 	}
-	if t.authorization, err = authorization(unescape(user), unescape(password), loginToken); err != nil {
+	if t.authorization, err = authorization(unescape(user), unescape(password), loginToken, getenv); err != nil {
 		return nil, err
 	}
 	if t.authorization != "" && t.tls == nil {
@@ -104,14 +110,14 @@ func parseSeeds(hosts string) ([]string, error) {
 	return seeds, nil
 }
 
-func authorization(user, password, token string) (string, error) {
+func authorization(user, password, token string, getenv func(string) string) (string, error) {
 	if user != "" {
-		if password = cmp.Or(password, os.Getenv("LATITUDE_PASSWORD")); password == "" {
+		if password = cmp.Or(password, getenv("LATITUDE_PASSWORD")); password == "" {
 			return "", invalid("the user has no password: set LATITUDE_PASSWORD")
 		}
 		return "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password)), nil
 	}
-	if token = strings.TrimSpace(cmp.Or(token, os.Getenv("LATITUDE_TOKEN"))); token == "" {
+	if token = strings.TrimSpace(cmp.Or(token, getenv("LATITUDE_TOKEN"))); token == "" {
 		return "", nil
 	}
 	if strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {

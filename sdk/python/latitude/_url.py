@@ -3,6 +3,7 @@
 import base64
 import os
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
@@ -12,6 +13,9 @@ from .errors import invalid
 
 _PARAMETERS = ("level", "region", "ca", "cert", "key")
 _HOST = re.compile(r"(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?")
+
+# The addresses of this process's running fixtures, whose clients ignore exported credentials.
+fixture_addresses: set[str] = set()
 
 
 @dataclass(frozen=True)
@@ -44,8 +48,9 @@ def parse(text: str, token: str | None) -> Url:
             raise invalid(f"`{name}` needs exactly one value")
         given[name] = unquote(value)
     seeds = tuple(dict.fromkeys(_seed(host) for host in hosts.split(",")))
-    tls = _tls(*(given.get(name) or os.environ.get(f"LATITUDE_{name.upper()}") for name in ("ca", "cert", "key")))
-    header = _authorization(unquote(user), unquote(password), token)
+    exported: Mapping[str, str] = {} if fixture_addresses.issuperset(seeds) else os.environ
+    tls = _tls(*(given.get(name) or exported.get(f"LATITUDE_{name.upper()}") for name in ("ca", "cert", "key")))
+    header = _authorization(unquote(user), unquote(password), token, exported)
     if header and tls is None:
         raise invalid("passwords and tokens are sent only over TLS: add ?ca=FILE to the URL")
     headers = (("authorization", header),) if header else ()
@@ -59,15 +64,15 @@ def _seed(host: str) -> str:
     return f"{found[1]}:{found[2] or 7400}"
 
 
-def _authorization(user: str, password: str, token: str | None) -> str | None:
+def _authorization(user: str, password: str, token: str | None, exported: Mapping[str, str]) -> str | None:
     if user:
         if token:
             warn("`token` has no effect on `connect`, because the URL has a user")
-        password = password or os.environ.get("LATITUDE_PASSWORD", "")
+        password = password or exported.get("LATITUDE_PASSWORD", "")
         if not password:
             raise invalid("the user has no password: set LATITUDE_PASSWORD")
         return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
-    token = (token or os.environ.get("LATITUDE_TOKEN", "")).strip()
+    token = (token or exported.get("LATITUDE_TOKEN", "")).strip()
     if not (token.isascii() and token.isprintable()):
         raise invalid("the login token contains invalid characters")
     return f"Bearer {token}" if token else None

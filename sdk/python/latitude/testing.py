@@ -1,19 +1,16 @@
-"""A real node for the tests of an application."""
+"""Real nodes for the tests of an application. They run the program in `LATITUDE_BIN`, or else `latitude`."""
 
 import contextlib
-import json
 import os
-import subprocess
-import tempfile
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
+from . import _fixture
 from ._blocking import connect
+from ._url import fixture_addresses
+from .errors import invalid
 
 _START_SECONDS = 60
-_POLL_SECONDS = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,36 +25,63 @@ class Node:
         return f"latitude://{self.address}"
 
 
+class Cluster:
+    """The regions `eu`, `us` and `ap`, with one node each. The leaders are in `us`."""
+
+    def __init__(self, fixture: _fixture.Fixture) -> None:
+        self._fixture = fixture
+        self._urls: dict[str, str] = fixture.ready["urls"]
+
+    def url(self, region: str) -> str:
+        """The argument for `connect` in this region."""
+        return self._urls[self._checked(region)]
+
+    def cut(self, region: str) -> None:
+        """Cuts a region off from the others, and waits until the nodes have noticed. Its clients still reach it."""
+        self._fixture.execute(f"cut {self._checked(region)}")
+
+    def heal(self) -> None:
+        """Ends all cuts, and waits until every region serves strict requests."""
+        self._fixture.execute("heal")
+
+    def _checked(self, region: str) -> str:
+        if region not in self._urls:
+            raise invalid(f"unknown region {region!r}: the regions are {', '.join(self._urls)}")
+        return region
+
+
 @contextlib.contextmanager
 def node() -> Iterator[Node]:
-    """Runs the program in `LATITUDE_BIN`, or else `latitude`, during a `with` block. Then it removes the store."""
-    # A setting such as `LATITUDE_JOIN` could make the node a member of a real cluster.
-    variables = {name: value for name, value in os.environ.items() if not name.startswith("LATITUDE_")}
-    program = os.environ.get("LATITUDE_BIN") or "latitude"
-    with tempfile.TemporaryDirectory(prefix="latitude-") as directory:
-        command = [program, "start", "--listen=127.0.0.1:0", "--log-format=json", f"--store={directory}/store"]
-        log = Path(directory, "log")
-        with log.open("wb") as output:
-            try:
-                process = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stderr=output)
-            except OSError as error:
-                raise RuntimeError(f"cannot run {program!r}: {error.strerror}: set LATITUDE_BIN") from None
+    """Runs one node during a `with` block. Then it removes the store."""
+    with contextlib.ExitStack() as stack:
         try:
-            started = Node(_logged_address(process, log))
-            with connect(started.url, timeout=_START_SECONDS) as db:
-                db.get("ready")
-            yield started
-        finally:
-            process.kill()
-            process.wait()
+            command = _program(), "start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"
+            fixture = stack.enter_context(_fixture.run(*command))
+        except _fixture.OldProgramError:
+            fixture = stack.enter_context(_fixture.run("/bin/sh", "-c", _fixture.START_OLD_NODE, _program()))
+        started = Node(fixture.ready["address"])
+        stack.enter_context(_registered(started.address))
+        with connect(started.url, timeout=_START_SECONDS) as db:
+            db.get("ready")
+        yield started
 
 
-def _logged_address(process: "subprocess.Popen[bytes]", log: Path) -> str:
-    deadline = time.monotonic() + _START_SECONDS
-    while process.poll() is None and time.monotonic() < deadline:
-        # The last line may be incomplete.
-        for line in log.read_bytes().split(b"\n")[:-1]:
-            if b'"message":"listening"' in line:
-                return str(json.loads(line)["address"])
-        time.sleep(_POLL_SECONDS)
-    raise RuntimeError(f"the node did not start:\n{log.read_text(errors='replace')}")
+@contextlib.contextmanager
+def cluster(*, adversary: bool = True) -> Iterator[Cluster]:
+    """Runs three regions during a `with` block. The `adversary` delays replication and drops some replies."""
+    command = _program(), "playground", "--fixture", *(["--adversary"] if adversary else [])
+    with _fixture.run(*command) as fixture, _registered(*fixture.ready["addresses"].values()):
+        yield Cluster(fixture)
+
+
+def _program() -> str:
+    return os.environ.get("LATITUDE_BIN") or "latitude"
+
+
+@contextlib.contextmanager
+def _registered(*addresses: str) -> Iterator[None]:
+    fixture_addresses.update(addresses)
+    try:
+        yield
+    finally:
+        fixture_addresses.difference_update(addresses)

@@ -11,6 +11,11 @@ const SCHEME = "latitude://";
 const PARAMETERS = ["level", "region", "ca", "cert", "key"];
 const HOST = /^(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::([0-9]{1,5}))?$/;
 
+// A global, because a test runner may load this module again.
+const globals = globalThis as Record<symbol, Set<string> | undefined>;
+/** The addresses of this process's running fixtures, whose clients ignore exported credentials. */
+export const fixtureAddresses = (globals[Symbol.for("latitude.fixtures")] ??= new Set());
+
 /** A parsed URL, completed from the environment. */
 export interface Url {
   seeds: string[];
@@ -36,10 +41,11 @@ export function parse(text: string, token: string | undefined): Url {
   level(given.get("level"));
   const hosts = authority.slice(at + 1).split(",");
   const seeds = [...new Set(hosts.map(seed))];
-  const file = (name: string) => given.get(name) ?? process.env[`LATITUDE_${name.toUpperCase()}`];
+  const env = seeds.every((address) => fixtureAddresses.has(address)) ? {} : process.env;
+  const file = (name: string) => given.get(name) ?? env[`LATITUDE_${name.toUpperCase()}`];
   const [ca, cert, key] = ["ca", "cert", "key"].map(file);
   if (cert && !ca) throw invalid("`cert` needs `ca`, the CA certificate of the cluster");
-  const header = authorization(unescape(user), unescape(password), token);
+  const header = authorization(unescape(user), unescape(password), token, env);
   if (header && !ca) throw invalid("passwords and tokens are sent only over TLS: add ?ca=FILE to the URL");
   return {
     seeds,
@@ -75,13 +81,18 @@ function seed(host: string): string {
   return `${name}:${port}`;
 }
 
-function authorization(user: string, password: string, token: string | undefined): string | undefined {
+function authorization(
+  user: string,
+  password: string,
+  token: string | undefined,
+  env: NodeJS.ProcessEnv,
+): string | undefined {
   if (user) {
-    const secret = password || process.env.LATITUDE_PASSWORD;
+    const secret = password || env.LATITUDE_PASSWORD;
     if (!secret) throw invalid("the user has no password: set LATITUDE_PASSWORD");
     return `Basic ${Buffer.from(`${user}:${secret}`).toString("base64")}`;
   }
-  const bearer = (token || process.env.LATITUDE_TOKEN)?.trim();
+  const bearer = (token || env.LATITUDE_TOKEN)?.trim();
   if (bearer && !/^[ -~]+$/.test(bearer)) throw invalid("the login token contains invalid characters");
   return bearer ? `Bearer ${bearer}` : undefined;
 }

@@ -1,0 +1,7 @@
+//go:build !unix
+
+package latitudetest
+
+import "syscall"
+
+var detached *syscall.SysProcAttr

@@ -1,0 +1,98 @@
+/** Runs the program with `--fixture`. It then prints lines of JSON, and removes itself at the end of its input. */
+
+import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
+import type { Socket } from "node:net";
+import { createInterface } from "node:readline";
+import { clearInterval, setInterval } from "node:timers";
+
+import { fixtureAddresses } from "./url.js";
+import { within } from "./wait.js";
+
+// Above the program's own limits, whose errors are more precise.
+const REPLY_MS = 120_000;
+const ERROR_LENGTH_MAX = 1 << 16;
+const FAKE_TICK_MS = 2;
+
+/** Does the work of `start --fixture` for the program of 0.4.0, which is `$0`. */
+export const START_OLD_NODE = `
+home=$(mktemp -d "\${TMPDIR:-/tmp}/latitude-XXXXXX") || exit
+stop() { trap '' TERM PIPE; kill -9 $! 2>/dev/null; wait; rm -rf "$home"; exit; }
+trap stop TERM PIPE
+"$0" start --listen=127.0.0.1:0 --log-format=json --free-space-floor=0 --store "$home/store" >"$home/log" 2>&1 &
+until grep -s '"message":"listening"' "$home/log"; do
+  { kill -0 $! && kill -0 $PPID; } 2>/dev/null || { cat "$home/log" >&2; stop; }
+  sleep 0.02
+done
+read -r _
+stop
+`;
+
+/** The program has no `--fixture`. */
+export class OldProgramError extends Error {}
+
+export class Fixture {
+  readonly #child: ChildProcessWithoutNullStreams;
+  readonly #lines: AsyncIterator<string, undefined>;
+  readonly #closed: Promise<unknown>;
+  readonly #ticker = setInterval(runFakeTicks, FAKE_TICK_MS).unref();
+  #errors = "";
+  #addresses: string[] = [];
+
+  constructor(program: string, words: string[]) {
+    // A setting such as `LATITUDE_JOIN` could make a node a member of a real cluster.
+    const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("LATITUDE_")));
+    // In its own session, it can remove its files after the test's whole process group was killed.
+    const child = (this.#child = spawn(program, words, { env, detached: true }));
+    this.#closed = new Promise((resolve) => child.on("close", resolve));
+    this.#lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+    child.on("error", (error) => (this.#errors = `cannot run the node: ${error.message}: set LATITUDE_BIN`));
+    child.stderr.on("data", (data) => (this.#errors = `${this.#errors}${data}`.slice(-ERROR_LENGTH_MAX)));
+    // A failed write shows as a missing reply.
+    child.stdin.on("error", () => {});
+    // Only the timer of a wait keeps this process running.
+    for (const handle of [child, child.stdin, child.stdout, child.stderr]) (handle as Socket).unref();
+  }
+
+  /** Returns the first line. */
+  ready<T>(): Promise<T> {
+    return this.#receive("the fixture did not start");
+  }
+
+  /** Until the fixture stops, clients of these addresses ignore exported credentials. */
+  register(addresses: string[]): void {
+    this.#addresses = addresses;
+    for (const address of addresses) fixtureAddresses.add(address);
+  }
+
+  async execute(command: string): Promise<void> {
+    this.#child.stdin.write(`${command}\n`);
+    const { error } = await this.#receive<{ error?: string }>(`the fixture did not reply to \`${command}\``);
+    if (error !== undefined) throw new Error(`\`${command}\` failed: ${error}`);
+  }
+
+  readonly stop = async (): Promise<void> => {
+    for (const address of this.#addresses.splice(0)) fixtureAddresses.delete(address);
+    this.#child.stdin.destroy();
+    if (this.#child.pid) this.#child.kill();
+    await within(this.#closed, REPLY_MS);
+    clearInterval(this.#ticker);
+  };
+
+  async #receive<T>(failure: string): Promise<T> {
+    const line = (await within(this.#lines.next(), REPLY_MS))?.value ?? "";
+    try {
+      return JSON.parse(line) as T;
+    } catch {
+      await this.stop();
+    }
+    if (this.#errors.includes("unexpected argument '--fixture'")) {
+      throw new OldProgramError(`${failure}: the program is too old: upgrade it, or set LATITUDE_BIN`);
+    }
+    throw new Error(`${failure}:\n${line}${this.#errors}`);
+  }
+}
+
+/** Jest and Sinon also fake `process.nextTick`, without which gRPC delivers nothing. This advances no fake time. */
+function runFakeTicks(): void {
+  (process.nextTick as { clock?: { runMicrotasks?(): void } }).clock?.runMicrotasks?.();
+}
