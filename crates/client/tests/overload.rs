@@ -60,6 +60,16 @@ async fn a_stuck_leader_is_left_for_its_successor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_is_retried_with_its_id_if_the_timeout_of_the_node_invites_that() {
+    let (cluster, keys) = start(8).await;
+    let dropped = Error::unknown(Reason::DeadlineExceeded, "dropped").retry_after(SECOND / 1000);
+    cluster.script(1, [Act::Fail(dropped)]);
+    assert_eq!(keys.put("key", "value").await.unwrap().attempts, 2);
+    let seen = cluster.seen();
+    assert_eq!(seen[seen.len() - 2].command.id, seen[seen.len() - 1].command.id);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_a_live_node_never_answers_is_unknown() {
     let (cluster, keys) = start(8).await;
     cluster.set_default(1, Act::ApplyOnly);

@@ -246,8 +246,8 @@ impl Snapshots {
         self.failpoints.reached(range, step)
     }
 
-    pub(crate) fn apply_delay(&self, range: RangeId) -> Duration {
-        self.failpoints.apply_delay(range)
+    pub(crate) fn apply_delay(&self, range: RangeId, proposal: &[u8]) -> Option<Duration> {
+        self.failpoints.apply_delay(range, proposal)
     }
 }
 

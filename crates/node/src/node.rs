@@ -122,7 +122,8 @@ impl Node {
         identity.starts += 1;
         let history = History::begin(&*engine, identity.starts, seed)?;
         let failpoints = match config.adversary {
-            true => Arc::new(DelayedApply(failpoints)) as Arc<dyn Failpoints>,
+            true => Arc::new(DelayedApply { failpoints, clock: Arc::clone(&physical) })
+                as Arc<dyn Failpoints>,
             false => failpoints,
         };
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)

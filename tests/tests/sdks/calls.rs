@@ -17,17 +17,13 @@ use super::{Adapter, Sdk, install_all, url};
 async fn every_operation_works() -> Result<()> {
     latitude_tests::needs!(SDKS);
     install_all().await?;
-    // The Rust SDK passes the replies that `--adversary` drops on to its caller.
-    for (sdks, flag) in [(&Sdk::THIN[..], Some("--adversary")), (&[Sdk::Rust], None)] {
-        let fixture = Fixture::start("sdk-calls", |builder| {
-            builder.without_wan().flags(["--round-trip-max", "20ms"].into_iter().chain(flag))
-        })
-        .await?;
-        let check =
-            async |sdk: &Sdk| check(*sdk, &fixture).await.with_context(|| format!("{sdk:?}"));
-        try_join_all(sdks.iter().map(check)).await?;
-        fixture.passed();
-    }
+    let fixture = Fixture::start("sdk-calls", |builder| {
+        builder.without_wan().flags(["--round-trip-max", "20ms", "--adversary"])
+    })
+    .await?;
+    let check = async |sdk: &Sdk| check(*sdk, &fixture).await.with_context(|| format!("{sdk:?}"));
+    try_join_all(Sdk::ALL.iter().map(check)).await?;
+    fixture.passed();
     Ok(())
 }
 

@@ -41,13 +41,7 @@ impl Run<'_> {
     }
 
     /// Makes a call in the session of a task. Every call must succeed, because a quorum remains.
-    async fn record(
-        &self,
-        task: i64,
-        process: &mut u64,
-        op: MicroOp,
-        level: &str,
-    ) -> Result<Value> {
+    async fn record(&self, task: i64, process: u64, op: MicroOp, level: &str) -> Result<Value> {
         let (name, args) = match &op {
             MicroOp::Write { key, value } => ("put", json!([key, value.to_string()])),
             MicroOp::Add { key, amount } => ("add", json!([key, amount])),
@@ -57,15 +51,9 @@ impl Run<'_> {
         let now = || self.began.elapsed().as_nanos() as u64;
         let extras =
             Extras { level: Some(level.into()), is_final: task == TASKS, ..Extras::default() };
-        self.recorder.invoke(*process, now(), vec![op.clone()], extras.clone())?;
+        self.recorder.invoke(process, now(), vec![op.clone()], extras.clone())?;
         let result = self.adapter.call(call.clone()).await?;
         self.finished.fetch_add(1, Ordering::Relaxed);
-        // The Rust SDK passes the replies that `--adversary` drops on to its caller.
-        if self.sdk == Sdk::Rust && result == json!({"error": "DEADLINE_EXCEEDED", "unknown": true})
-        {
-            *process = self.recorder.info(*process, now(), extras)?;
-            return Ok(result);
-        }
         ensure!(
             result.is_object() && result["error"].is_null(),
             "{:?}: {call} returned {result}",
@@ -86,13 +74,13 @@ impl Run<'_> {
         let version = result["version"].as_array().filter(|_| self.workload == Workload::Causal);
         let version =
             version.map(|parts| Version(parts.iter().filter_map(Value::as_u64).collect()));
-        self.recorder.ok(*process, now(), vec![op], Extras { version, ..extras })?;
+        self.recorder.ok(process, now(), vec![op], Extras { version, ..extras })?;
         Ok(result)
     }
 
     /// Makes calls until the killed node is back.
     async fn task(&self, task: i64, is_back: &AtomicBool) -> Result<()> {
-        let mut process = self.recorder.process();
+        let process = self.recorder.process();
         self.adapter
             .expect(json!({"op": "session", "session": self.session(task)}), json!(null))
             .await?;
@@ -106,8 +94,7 @@ impl Run<'_> {
                 _ => MicroOp::Write { key, value: number * TASKS + task },
             };
             // The killed node may be the only one with a local write, so such sessions wait for its restart.
-            self.record(task, &mut process, op, if task % 2 == 0 { "strict" } else { "causal" })
-                .await?;
+            self.record(task, process, op, if task % 2 == 0 { "strict" } else { "causal" }).await?;
             if number >= CALLS_PER_TASK / 2 && !is_back.load(Ordering::Relaxed) {
                 // Leaves the processor to the slower SDKs.
                 sleep(Duration::from_millis(100)).await;
@@ -132,12 +119,11 @@ impl Run<'_> {
         adapter.expect(json!({"op": "session", "session": last}), json!(null)).await?;
         adapter.expect(json!({"op": "join", "session": last, "args": tokens}), json!(null)).await?;
         let field = if self.workload == Workload::Counter { "counter" } else { "value" };
-        let (mut process, mut stored, mut watched) =
+        let (process, mut stored, mut watched) =
             (self.recorder.process(), BTreeMap::new(), BTreeMap::new());
         for key in KEYS.map(str::to_owned) {
             let read = MicroOp::Read { key: key.clone(), value: Read::Absent };
-            stored
-                .insert(key, self.record(TASKS, &mut process, read, "strict").await?[field].take());
+            stored.insert(key, self.record(TASKS, process, read, "strict").await?[field].take());
         }
         let checks = judge(&self.recorder.history(), self.workload);
         ensure!(*worst(&checks) == Finding::Holds, "{name}: {}", worst(&checks));

@@ -83,9 +83,10 @@ pub trait Failpoints: Send + Sync + 'static {
     /// Called when a step of a range's snapshot is complete.
     fn reached(&self, range: RangeId, step: Step) -> io::Result<()>;
 
-    /// How long a follower delays committed entries before it applies them. Any delay is safe.
-    fn apply_delay(&self, _: RangeId) -> Duration {
-        Duration::ZERO
+    /// The time for which a follower delays a committed entry. Any delay is safe. With `Some`, the entry is applied
+    /// alone, so that the next one gets its own delay. Raft's own entries have an empty proposal.
+    fn apply_delay(&self, _: RangeId, _proposal: &[u8]) -> Option<Duration> {
+        None
     }
 }
 

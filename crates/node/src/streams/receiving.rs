@@ -247,8 +247,8 @@ async fn subscribe(
             return Err(Error::new(Reason::Internal, "the sender does not know the subscription"));
         }
         if stretch.to > stretch.from {
+            replicas.host.withhold(&stretch.deltas).await;
             progressed = Instant::now();
-            replicas.host.withhold().await;
         }
         let is_contiguous = streams.receive_stretch(origin, via, ranges, &stretch).await?;
         streams.advance_visible(replicas);

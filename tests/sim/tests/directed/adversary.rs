@@ -14,7 +14,7 @@ fn adversary(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Layout { adversary: true, ..Layout::three_regions(seed) });
     cluster.init().unwrap();
     Workload::default().prepare(&mut cluster).unwrap();
-    // Wait for the nodes to apply their admission as origins, which the adversary delays.
+    // Wait for the nodes to apply their admission as origins.
     cluster.run_for(Duration::from_secs(5)).unwrap();
     cluster
 }
@@ -27,7 +27,8 @@ fn every_level_holds_although_answers_are_late_and_some_are_missing() {
     cluster.run_for(Duration::from_secs(15)).unwrap();
     let summary = running.finish(&mut cluster, Duration::ZERO).unwrap().judge().unwrap();
     let [answered, _, unknown] = summary.outcomes;
-    assert!(answered > 50 && unknown > 0, "{summary:?}");
+    // The SDK retries each write whose reply was dropped.
+    assert!(answered > 50 && unknown == 0, "{summary:?}");
     cluster.run_for(Duration::from_secs(5)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);
 }

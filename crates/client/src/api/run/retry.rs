@@ -85,6 +85,8 @@ impl Run<'_> {
         let routes = || self.client.routes.lock();
         let kind = match error.kind() {
             _ if self.is_overdue => Kind::Unavailable,
+            // The node invites a retry, as it does after `--adversary` has dropped a reply.
+            Kind::Deadline if error.retry_after.is_some() => return Step::Wait(error.retry_after),
             // Only this attempt's share of the time expired, not the operation's deadline.
             Kind::Deadline if self.shared && matches!(place, Place::Node { .. }) => {
                 Kind::Unavailable

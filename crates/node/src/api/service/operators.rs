@@ -158,10 +158,10 @@ impl Admin for Services {
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
         let control = self.joined().await?;
         quorum::check_meta(&control.cluster).map_err(status)?;
-        keyspaces::create_keyspace(&control.kv, logged(request)?)
-            .await
-            .map(Response::new)
-            .map_err(status)
+        let created =
+            keyspaces::create_keyspace(&control.kv, logged(request)?).await.map_err(status)?;
+        control.host.withhold_new_keyspace().await;
+        Ok(Response::new(created))
     }
 
     async fn list_keyspaces(
