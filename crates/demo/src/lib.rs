@@ -17,8 +17,10 @@ mod broken_link;
 mod cost;
 mod crash;
 mod cut_off;
+mod cuts;
 mod handover;
 mod import;
+mod input;
 mod join;
 mod latencies;
 mod ledger;
@@ -26,7 +28,9 @@ mod live;
 mod reads;
 mod run;
 mod screen;
+mod settle;
 mod story;
+mod supervisor;
 mod takeover;
 mod verify;
 mod world;
@@ -35,6 +39,7 @@ mod zones;
 use anyhow::Result;
 use clap::Args;
 
+pub use crate::input::InputEnd;
 pub use crate::run::Ending;
 use crate::run::Plan;
 
@@ -47,11 +52,26 @@ pub struct DemoArgs {
 }
 
 /// The arguments of `latitude playground`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PlaygroundArgs {
     /// Run the three nodes on this port of 127.0.0.1 and the next two [default: random ports]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
     port: Option<u16>,
+
+    /// Delay replication by up to a second, and drop some replies. The leaders are in us, so write in eu and read in ap
+    #[arg(long)]
+    adversary: bool,
+
+    /// Run for a test: print the URLs and the reply to each command as JSON lines, and exit when standard input ends
+    #[arg(long)]
+    fixture: bool,
+}
+
+impl PlaygroundArgs {
+    /// Whether the leaders must be in their final region from the first request on.
+    fn is_for_tests(self) -> bool {
+        self.adversary || self.fixture
+    }
 }
 
 /// Runs the demo. This process must be `latitude`, because it starts the nodes from its own program.
@@ -67,5 +87,5 @@ pub fn demo(args: &DemoArgs) -> Result<Ending> {
 /// # Errors
 /// If the cluster does not start. The stores and logs are then kept.
 pub fn playground(args: &PlaygroundArgs) -> Result<Ending> {
-    run::run(Plan::Playground { first_port: args.port })
+    run::run(Plan::Playground(*args))
 }

@@ -3,30 +3,39 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use std::{env, fs, io};
 
 use anyhow::{Context, Result, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use crate::cut_off::REGION;
+use crate::input::Input;
 use crate::screen::Screen;
+use crate::supervisor::Supervisor;
 use crate::world::World;
-use crate::{story, zones};
+use crate::{PlaygroundArgs, settle, story, zones};
 
 /// The data directory with `--keep`.
 const KEEP_DIR: &str = ".demo";
 
 /// The number of log lines shown for a node that is not running.
 const LOG_LINES: usize = 40;
-const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to do with the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plan {
     Demo { keep: bool },
-    Playground { first_port: Option<u16> },
+    Playground(PlaygroundArgs),
+}
+
+impl Plan {
+    /// The demo runs on a playground without flags.
+    fn args(self) -> PlaygroundArgs {
+        match self {
+            Self::Demo { .. } => PlaygroundArgs::default(),
+            Self::Playground(args) => args,
+        }
+    }
 }
 
 /// How a run without an error ended.
@@ -63,12 +72,17 @@ fn drop_settings(latitude: &Path) -> Result<()> {
 
 async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
     let mut signals = Signals::listen()?;
-    let mut toggles = signal(SignalKind::user_defined1())?;
+    let toggles = signal(SignalKind::user_defined1())?;
+    let Input { lines, mut end } = match plan {
+        Plan::Demo { .. } => Input::none(),
+        Plan::Playground(args) => Input::read(args.fixture)?,
+    };
     let mut screen = Screen::stdout();
     let data_dir = DataDir::create(plan == Plan::Demo { keep: true })?;
     let result = tokio::select! {
         biased;
         () = signals.recv() => None,
+        () = end.reached() => None,
         result = start(plan, latitude, data_dir.path(), &mut screen) => Some(result),
     };
     match result {
@@ -78,16 +92,21 @@ async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
             Ok(Ending::Interrupted)
         }
         Some(Ok(world)) => {
+            let mut result = Ok(());
             if plan != (Plan::Demo { keep: false }) {
+                let supervisor = Supervisor::new(&world, screen, plan.args().fixture);
                 tokio::select! {
                     () = signals.recv() => {}
-                    result = supervise(&world, &mut toggles, &mut screen) => result?,
+                    () = end.reached() => {}
+                    failed = supervisor.run(lines, toggles) => result = failed,
                 }
             }
             world.stop().await?;
             data_dir.remove()?;
-            Ok(Ending::Finished)
+            result.map(|()| Ending::Finished)
         }
+        // A fixture leaves no files. The error has the end of the failed node's log.
+        Some(Err(error)) if plan.args().fixture => Err(error),
         Some(Err(error)) => {
             let path = data_dir.keep();
             Err(error.context(format!("stores and logs are kept in {}", path.display())))
@@ -97,14 +116,18 @@ async fn run_cluster(plan: Plan, latitude: &Path) -> Result<Ending> {
 
 /// Starts the cluster, and runs the demo if it is planned. Returns the cluster, still running.
 async fn start(plan: Plan, latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World> {
-    let started = Instant::now();
-    screen.heading("Three nodes in three regions, on this machine")?;
-    screen.progress("starting")?;
-    let first_port = match plan {
-        Plan::Playground { first_port } => first_port,
-        Plan::Demo { .. } => None,
-    };
-    let mut world = World::start(latitude, dir, first_port).await?;
+    let (started, args) = (Instant::now(), plan.args());
+    if !args.fixture {
+        screen.heading("Three nodes in three regions, on this machine")?;
+        screen.progress("starting")?;
+    }
+    let mut world = World::start(latitude, dir, args).await?;
+    if args.is_for_tests() {
+        Box::pin(settle::after_start(&world)).await?;
+    }
+    if args.fixture {
+        return Ok(world);
+    }
     story::show_nodes(&world, started.elapsed(), screen).await?;
     if cfg!(debug_assertions) {
         screen.text(
@@ -140,36 +163,6 @@ async fn with_logs_of_dead_nodes(world: &World, error: anyhow::Error) -> anyhow:
         }
     }
     anyhow::Error::msg(text)
-}
-
-/// Cuts off a region or reconnects it at each of `toggles`, and prints a line for each node that exits. Users kill
-/// nodes to see what happens, so the others keep running.
-async fn supervise(world: &World, toggles: &mut Signal, screen: &mut Screen) -> Result<()> {
-    let wan = world.cluster.wan().context("the cluster has no wide-area links")?;
-    let mut running: Vec<_> = world.cluster.nodes().iter().collect();
-    let mut is_cut_off = false;
-    loop {
-        if timeout(EXIT_CHECK_INTERVAL, toggles.recv()).await.is_ok() {
-            is_cut_off = !is_cut_off;
-            if is_cut_off {
-                wan.isolate(REGION);
-                screen.text(format!("Region {REGION} is cut off."))?;
-            } else {
-                wan.heal_all();
-                screen.text(format!("Region {REGION} is connected again."))?;
-            }
-        }
-        for node in std::mem::take(&mut running) {
-            match node.pid().await {
-                Some(_) => running.push(node),
-                None => screen.text(format!(
-                    "The node at {} has exited. Its log is {}",
-                    node.address(),
-                    node.log().display()
-                ))?,
-            }
-        }
-    }
 }
 
 /// The directory of stores and logs.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use latitude_testbed::{AP, EU, US};
 use tokio::time::Instant;
 
 use crate::crash::{self, Crash};
@@ -13,7 +14,7 @@ use crate::ledger::{Outcome, Write};
 use crate::screen::{Screen, count, table};
 use crate::world::{Range, WAIT_MAX, World};
 use crate::zones::Zone;
-use crate::{broken_link, cost, cut_off, import, join, reads, takeover, verify};
+use crate::{broken_link, cost, cut_off, cuts, import, join, reads, takeover, verify};
 
 /// Runs all steps after the start of the cluster.
 ///
@@ -411,10 +412,12 @@ pub(crate) fn show_connect_commands(
 pub(crate) fn show_playground_commands(world: &World, screen: &mut Screen) -> Result<()> {
     screen.heading("The cluster runs until Ctrl-C, which deletes its data")?;
     let latitude = as_command(&world.program)?;
-    let from = |site: usize| {
-        format!("--region {} --to {}", world.sites[site].region, world.process(site).address())
+    let from = |region: &str| {
+        let node = world.cluster.nodes().iter().find(|node| node.region() == region);
+        node.map(|node| format!("--region {region} --to {}", node.address()))
+            .context("a region has no node")
     };
-    let (eu, us, ap) = (from(0), from(1), from(2));
+    let (eu, us, ap) = (from(EU)?, from(US)?, from(AP)?);
     screen.text(format!(
         "In another terminal, write from one region and read from the others:\n\n  \
          {latitude} put greeting hello --level causal {eu}\n  \
@@ -440,6 +443,8 @@ pub(crate) fn show_playground_commands(world: &World, screen: &mut Screen) -> Re
         cut_off::REGION,
         std::process::id()
     ))?;
+    screen.space()?;
+    screen.text(format!("Or type {}.", cuts::USAGE))?;
     Ok(())
 }
 

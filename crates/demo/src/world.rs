@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::wire::{CreateKeyspaceRequest, RangeStatus, ValueType};
 use latitude_client::{Client, Keyspace, Level, NodeId, RangeId};
-use latitude_testbed::{Cluster, ClusterBuilder, Node, RoundTrips, US};
+use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, Node, RoundTrips, US};
 use tokio::time::{Instant, sleep};
 
+use crate::PlaygroundArgs;
 use crate::zones::Zone;
 
 /// The keyspace of the demo.
@@ -25,12 +26,12 @@ const ROUND_TRIP_MAX: &str = "250ms";
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait for the preferred replicas to become leaders. After that, the demo accepts any leader.
-const SETTLE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(15);
 
 /// The timeout of all other polling loops.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(45);
 
-const POLL: Duration = Duration::from_millis(100);
+pub(crate) const POLL: Duration = Duration::from_millis(100);
 
 /// A node, and a client in the same region.
 pub(crate) struct Site {
@@ -61,18 +62,21 @@ pub(crate) struct World {
 
 impl World {
     /// Starts a cluster of the program `latitude`, with stores and logs below `dir`.
-    pub(crate) async fn start(
-        latitude: &Path,
-        dir: &Path,
-        first_port: Option<u16>,
-    ) -> Result<Self> {
-        let cluster = ClusterBuilder::new(latitude, dir)
+    pub(crate) async fn start(latitude: &Path, dir: &Path, args: PlaygroundArgs) -> Result<Self> {
+        let mut builder = ClusterBuilder::new(latitude, dir)
             .wan(RoundTrips::published())
             .flags(["--round-trip-max", ROUND_TRIP_MAX])
-            .first_port(first_port)
-            .start_within(WAIT_MAX)
-            .start()
-            .await?;
+            .flags(args.adversary.then_some("--adversary"))
+            .first_port(args.port)
+            .start_within(WAIT_MAX);
+        if args.is_for_tests() {
+            // The first node leads `default`. The rebalancer keeps it there, because us is the central region.
+            builder = builder.nodes_in(&[US, EU, AP]);
+        }
+        if args.fixture {
+            builder = builder.fixture();
+        }
+        let cluster = builder.start().await?;
         let mut world = Self { program: latitude.to_owned(), cluster, sites: Vec::new() };
         for index in 0..world.cluster.nodes().len() {
             world.add_site(index).await?;
@@ -150,14 +154,17 @@ impl World {
 
     /// The ranges of the keyspace as seen by the node of a site, in the order of their keys.
     pub(crate) async fn ranges(&self, site: usize) -> Result<Vec<RangeStatus>> {
-        // A new client knows only this node, so it cannot send the request to another one.
-        let client = Client::builder()
-            .seeds([self.cluster.node(site).address().to_string()])
-            .region(&self.sites[site].region)
-            .build();
-        let mut ranges = client.admin().ranges(KEYSPACE).await?;
+        let mut ranges = self.new_client(site).admin().ranges(KEYSPACE).await?;
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         Ok(ranges)
+    }
+
+    /// A client that knows only the node of a site, so it cannot send its first admin request to another one.
+    pub(crate) fn new_client(&self, site: usize) -> Client {
+        Client::builder()
+            .seeds([self.cluster.node(site).address().to_string()])
+            .region(&self.sites[site].region)
+            .build()
     }
 
     /// The process of a site's node.

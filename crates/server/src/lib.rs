@@ -45,7 +45,8 @@ enum Command {
     /// Run a temporary cluster of three regions on this machine until Ctrl-C
     ///
     /// The command prints the address of each node and of its web console. A proxy adds round trips of 80 to 220 ms
-    /// between the regions. SIGUSR1 cuts off one region, or reconnects it. The data is deleted at the end.
+    /// between the regions. Type `cut ap` to cut off a region, `cut eu us` to cut a link, and `heal` with the same
+    /// arguments or none to reconnect. SIGUSR1 cuts off ap, or reconnects it. The data is deleted at the end.
     Playground(latitude_demo::PlaygroundArgs),
     /// Print the version, the commit, the store format and the feature level
     Version,

@@ -46,6 +46,8 @@ pub(crate) struct StartOptions {
     pub(crate) keeps_region: bool,
     /// The flag `--adversary`.
     pub(crate) adversary: bool,
+    /// The flag `--fixture`.
+    pub(crate) fixture: bool,
     /// The flag `--recover`.
     pub(crate) recover: bool,
     /// The flag `--remove-damaged-table`. A store never reuses a table's name, so the flag takes effect once.
@@ -97,6 +99,7 @@ pub(crate) fn load(
         settings,
         keeps_region,
         adversary: flags.adversary,
+        fixture: flags.fixture,
         recover: flags.recover,
         removable_tables: flags.remove_damaged_table,
         clock_skew_ms: flags.clock_skew_ms.unwrap_or(0),

@@ -49,6 +49,7 @@ pub struct ClusterBuilder {
     preload: Option<PathBuf>,
     /// `None`: the nodes get random ports.
     first_port: Option<u16>,
+    is_fixture: bool,
     seed: u64,
     flags: Vec<OsString>,
     env: Vec<(OsString, OsString)>,
@@ -68,6 +69,7 @@ impl ClusterBuilder {
             disk_megabytes: None,
             preload: None,
             first_port: None,
+            is_fixture: false,
             seed: 0,
             flags: Vec::new(),
             env: Vec::new(),
@@ -137,6 +139,13 @@ impl ClusterBuilder {
     pub fn first_port(mut self, port: Option<u16>) -> Self {
         self.first_port = port;
         self
+    }
+
+    /// Starts the nodes with `--fixture`, so that they end with this process, even after SIGKILL.
+    #[must_use]
+    pub fn fixture(mut self) -> Self {
+        self.is_fixture = true;
+        self.flags(["--fixture"])
     }
 
     /// Sets the random seed for the jitter of the links.
@@ -264,6 +273,7 @@ impl ClusterBuilder {
             path: self.binary.clone(),
             args: config.start_args().into_iter().chain(self.flags.iter().cloned()).collect(),
             env: self.env.clone(),
+            holds_input: self.is_fixture,
         };
         if let Some(hosts) = &self.hosts {
             start = hosts.program_on(&config.name, start);

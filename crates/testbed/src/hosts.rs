@@ -228,11 +228,7 @@ impl Hosts {
         let namespace = format!("--net={NETNS_DIR}/{host}");
         let before = [&namespace[..], "--", "setpriv", "--pdeathsig", "KILL", "--"];
         let args = before.map(OsString::from).into_iter().chain([program.path.into()]);
-        Binary {
-            path: "nsenter".into(),
-            args: args.chain(program.args).collect(),
-            env: program.env,
-        }
+        Binary { path: "nsenter".into(), args: args.chain(program.args).collect(), ..program }
     }
 
     fn number(&self, name: &str) -> Result<usize> {

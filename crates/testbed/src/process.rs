@@ -31,12 +31,14 @@ pub struct Binary {
     pub args: Vec<OsString>,
     /// Environment variables, in addition to those of this process.
     pub env: Vec<(OsString, OsString)>,
+    /// Whether its input is a pipe that ends with this process. Otherwise the input is empty.
+    pub holds_input: bool,
 }
 
 impl Binary {
     /// A program without arguments.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), args: Vec::new(), env: Vec::new() }
+        Self { path: path.into(), args: Vec::new(), env: Vec::new(), holds_input: false }
     }
 
     /// Adds arguments.
@@ -58,7 +60,7 @@ impl Binary {
         command
             .args(&self.args)
             .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
+            .stdin(if self.holds_input { Stdio::piped() } else { Stdio::null() })
             .kill_on_drop(true);
         command
     }

@@ -58,6 +58,15 @@ async fn the_printed_commands_of_the_playground_work_until_ctrl_c() -> Result<()
     let status = after(&mut playground, "latitude admin").await?;
     cli.ok(&format!("admin {status} --wait 1m")).await?;
 
+    playground.send("cut mars\ncut eu us\nheal\n").await?;
+    for reply in ["unknown region", "between eu and us is cut", "All regions are connected"] {
+        after(&mut playground, reply).await?;
+    }
+    // The playground outlives its input.
+    drop(playground.child.stdin.take());
+    playground.signal(Signal::USR1)?;
+    after(&mut playground, "Region ap is cut off.").await?;
+
     let n3 = pid_of_node(&stores.join("n3"))?;
     kill_process(n3.and_then(Pid::from_raw).context("n3 is not running")?, Signal::KILL)?;
     ensure!(after(&mut playground, "has exited").await?.contains("n3"));

@@ -1,4 +1,4 @@
-//! The flags of `latitude start`: one for each row of the table, and seven that have no TOML key.
+//! The flags of `latitude start`: one for each row of the table, and eight that have no TOML key.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -37,6 +37,10 @@ pub(crate) struct StartFlags {
     /// Delay replies, return stale values and drop some replies, as far as each level allows. For testing applications
     #[arg(long, env = "LATITUDE_ADVERSARY", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub(super) adversary: bool,
+
+    /// Run for a test: print the address as JSON, and exit when standard input ends. By default, the store is then temporary, and its disk needs only 16MiB free
+    #[arg(long, env = "LATITUDE_FIXTURE", value_parser = BoolishValueParser::new(), help_heading = "Node")]
+    pub(super) fixture: bool,
 
     /// Serve nothing, and wait for `latitude recover`. Only after most replicas of a range are lost for good
     #[arg(long, env = "LATITUDE_RECOVER", value_parser = BoolishValueParser::new(), help_heading = "Node")]
