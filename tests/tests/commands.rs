@@ -7,6 +7,7 @@ mod everyday;
 mod expiry;
 mod explain;
 mod filters;
+mod fixture;
 mod homes;
 mod incidents;
 mod init;

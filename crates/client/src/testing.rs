@@ -1,53 +1,78 @@
-//! A real node for the tests of an application.
+//! Real nodes for the tests of an application.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let node = latitude_client::testing::node().await?;
+//! use latitude_client::{Level, testing};
+//!
+//! let node = testing::node().await?;
 //! node.client().keyspace("default").put("greeting", "hello").await?;
+//!
+//! let mut cluster = testing::cluster().await?;
+//! let carts = cluster.client("ap").keyspace("default").with_level(Level::Causal);
+//! cluster.cut("ap").await?;
+//! carts.put("ada", "book").await?;
+//! cluster.heal().await?;
 //! # Ok(()) }
 //! ```
+//!
+//! A fixture ends with the test's process, even after `kill -9`. It uses no timer of the test's runtime. A [`Client`]
+//! does, and a paused runtime skips to its timeouts, so call `tokio::time::resume` before a request.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+mod process;
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
-use std::{env, io};
+use std::{env, io, thread};
 
-use rand::RngExt;
-use tokio::time::{Instant, sleep};
+use tokio::sync::oneshot;
 
+use self::process::Process;
+pub(crate) use self::process::is_fixture;
 use crate::api::client::Client;
-use crate::net::ids::system_rng;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A cluster of one node on a free loopback port. Dropping it kills the node and removes its files.
-#[derive(Debug)]
-pub struct Node {
-    process: Child,
-    directory: Directory,
-    address: String,
-}
-
-/// A directory that is removed when it is dropped.
-#[derive(Debug)]
-struct Directory(PathBuf);
+const START_OLD_NODE: &str = include_str!("testing/start_old_node.sh");
 
 /// Starts the program in `LATITUDE_BIN`, or else `latitude`, and waits until it serves requests.
 pub async fn node() -> io::Result<Node> {
-    Node::start(env::var_os("LATITUDE_BIN").unwrap_or_else(|| "latitude".into())).await
+    Node::start(default_program()).await
+}
+
+/// Like [`node`], but starts a [`Cluster`] of three regions, with the adversary.
+pub async fn cluster() -> io::Result<Cluster> {
+    Cluster::builder().start().await
+}
+
+fn default_program() -> OsString {
+    env::var_os("LATITUDE_BIN").filter(|path| !path.is_empty()).unwrap_or_else(|| "latitude".into())
+}
+
+/// A cluster of one node on a free loopback port. Dropping it stops the node and removes its files.
+#[derive(Debug)]
+pub struct Node {
+    _process: Process,
+    address: String,
 }
 
 impl Node {
     /// Like [`node`], with the path of the program.
     pub async fn start(program: impl AsRef<OsStr>) -> io::Result<Self> {
-        let mut node = Self::spawn(program.as_ref())?;
-        node.address = node.logged_address().await?;
-        let keys = node.client().keyspace("default").with_timeout(START_TIMEOUT);
-        Box::pin(keys.get("ready")).await.map_err(io::Error::other)?;
-        Ok(node)
+        let args = ["start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"];
+        let mut process = Process::spawn(program.as_ref(), &args)?;
+        let mut ready = process.reply().await;
+        if ready.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
+            let args = [OsStr::new("-c"), OsStr::new(START_OLD_NODE), program.as_ref()];
+            process = Process::spawn(OsStr::new("/bin/sh"), &args)?;
+            ready = process.reply().await;
+        }
+        let address: String = serde_json::from_value(ready?["address"].take())?;
+        process.register(&address);
+        let (sender, served) = oneshot::channel();
+        let seed = address.clone();
+        thread::Builder::new().spawn(move || drop(sender.send(wait_until_served(&seed))))?;
+        served.await.map_err(io::Error::other)??;
+        Ok(Self { _process: process, address })
     }
 
     /// Returns the node's `host:port`.
@@ -59,61 +84,91 @@ impl Node {
     pub fn client(&self) -> Client {
         Client::builder().seeds([self.address()]).build()
     }
-
-    fn spawn(program: &OsStr) -> io::Result<Self> {
-        let path = env::temp_dir().join(format!("latitude-{:016x}", system_rng().random::<u64>()));
-        fs::create_dir(&path)?;
-        let directory = Directory(path);
-        // A setting such as `LATITUDE_JOIN` could make the node a member of a real cluster.
-        let variables =
-            env::vars_os().filter(|(name, _)| !name.to_string_lossy().starts_with("LATITUDE_"));
-        let process = Command::new(program)
-            .args(["start", "--listen=127.0.0.1:0", "--log-format=json", "--store"])
-            .arg(directory.0.join("store"))
-            .env_clear()
-            .envs(variables)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(directory.0.join("log"))?)
-            .spawn()
-            .map_err(|error| {
-                let message = format!("cannot run {program:?}: {error}: set LATITUDE_BIN");
-                io::Error::new(error.kind(), message)
-            })?;
-        Ok(Self { process, directory, address: String::new() })
-    }
-
-    async fn logged_address(&mut self) -> io::Result<String> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let has_ended = self.process.try_wait()?.is_some();
-            let log = fs::read(self.directory.0.join("log"))?;
-            let log = String::from_utf8_lossy(&log);
-            if has_ended || Instant::now() >= deadline {
-                return Err(io::Error::other(format!("the node did not start:\n{log}")));
-            }
-            if let Some(address) = log.lines().find_map(listening_address) {
-                return Ok(address);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
 }
 
-fn listening_address(line: &str) -> Option<String> {
-    let event: serde_json::Value = serde_json::from_str(line).ok()?;
-    event["address"].as_str().filter(|_| event["message"] == "listening").map(str::to_owned)
+/// Blocks on a runtime of its own, because the test's runtime may be paused.
+fn wait_until_served(address: &str) -> io::Result<()> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let client = Client::builder().seeds([address]).timeout(START_TIMEOUT).build();
+        let keys = client.keyspace("default");
+        Box::pin(keys.get("ready")).await.map(drop).map_err(io::Error::other)
+    })
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
+/// One node in each of the regions `eu`, `us` and `ap`. Dropping it stops the nodes and removes their files.
+///
+/// The leaders are in `us`. To expose a level that is too weak, write in `eu` and read in `ap`.
+#[derive(Debug)]
+pub struct Cluster {
+    process: Process,
+    addresses: BTreeMap<String, String>,
+    urls: BTreeMap<String, String>,
+}
+
+impl Cluster {
+    /// Returns the settings that [`cluster`] uses.
+    pub fn builder() -> ClusterBuilder {
+        ClusterBuilder { program: default_program(), adversary: true }
+    }
+
+    /// Returns the [`Url`](crate::Url) for a client in a region. Panics if the region is unknown.
+    pub fn url(&self, region: &str) -> &str {
+        in_region(&self.urls, region).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Returns a new client in a region, with its own session. Panics if the region is unknown.
+    pub fn client(&self, region: &str) -> Client {
+        let address = in_region(&self.addresses, region).unwrap_or_else(|error| panic!("{error}"));
+        Client::builder().seeds([address]).region(region).build()
+    }
+
+    /// Cuts off a region with its clients, and waits until the nodes have detected that.
+    pub async fn cut(&mut self, region: &str) -> io::Result<()> {
+        in_region(&self.urls, region)?;
+        self.process.execute(&format!("cut {region}")).await
+    }
+
+    /// Reconnects all regions, and waits until the leaders have returned.
+    pub async fn heal(&mut self) -> io::Result<()> {
+        self.process.execute("heal").await
     }
 }
 
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
+fn in_region<'a>(by_region: &'a BTreeMap<String, String>, region: &str) -> io::Result<&'a str> {
+    by_region.get(region).map(String::as_str).ok_or_else(|| {
+        let message = format!("unknown region {region:?}: use eu, us or ap");
+        io::Error::new(io::ErrorKind::InvalidInput, message)
+    })
+}
+
+/// The settings of a [`Cluster`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ClusterBuilder {
+    program: OsString,
+    adversary: bool,
+}
+
+impl ClusterBuilder {
+    /// Sets the path of the program.
+    pub fn program(self, program: impl AsRef<OsStr>) -> Self {
+        Self { program: program.as_ref().to_owned(), ..self }
+    }
+
+    /// Sets whether the nodes delay replication by up to a second and drop some replies. By default, they do.
+    pub fn adversary(self, adversary: bool) -> Self {
+        Self { adversary, ..self }
+    }
+
+    /// Starts the cluster, and waits until each region serves requests.
+    pub async fn start(self) -> io::Result<Cluster> {
+        let mut args = vec!["playground", "--fixture"];
+        args.extend(self.adversary.then_some("--adversary"));
+        let mut process = Process::spawn(&self.program, &args)?;
+        let mut ready = process.reply().await?;
+        let addresses: BTreeMap<String, String> =
+            serde_json::from_value(ready["addresses"].take())?;
+        addresses.values().for_each(|address| process.register(address));
+        Ok(Cluster { process, addresses, urls: serde_json::from_value(ready["urls"].take())? })
     }
 }

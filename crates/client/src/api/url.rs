@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::api::client::Client;
 use crate::api::keyspace::Keyspace;
+use crate::testing::is_fixture;
 
 const PORT_DEFAULT: u16 = 7400;
 
@@ -58,14 +59,17 @@ impl Url {
     ///
     /// Settings that the URL omits come from the environment variables `LATITUDE_CA`, `LATITUDE_CERT` and
     /// `LATITUDE_KEY`. If the URL has a user but no password, it uses `LATITUDE_PASSWORD`. If it has no user,
-    /// it uses `LATITUDE_TOKEN`.
+    /// it uses `LATITUDE_TOKEN`. The URL of a running [fixture](crate::testing) uses none of these variables.
     ///
     /// # Errors
     /// [`Reason::ArgumentInvalid`] if a certificate or key cannot be loaded, `cert` is set without `ca`, or
     /// the user has no password.
     pub fn open(&self) -> Result<Keyspace> {
+        let uses_env = self.seeds.is_empty() || !self.seeds.iter().all(|seed| is_fixture(seed));
         let or_env = |given: &Option<String>, name| {
-            given.clone().or_else(|| env::var(name).ok().filter(|value| !value.is_empty()))
+            given
+                .clone()
+                .or_else(|| env::var(name).ok().filter(|value| uses_env && !value.is_empty()))
         };
         let mut builder =
             Client::builder().seeds(&self.seeds).region(self.region.clone().unwrap_or_default());
