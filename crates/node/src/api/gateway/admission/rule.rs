@@ -26,6 +26,9 @@ const DELAY_TARGET: Duration = Duration::from_millis(500);
 pub(super) const DELAY_DRAINED: Duration = Duration::from_millis(250);
 /// A delay persists if it affects a request that began this long after the first delayed one ended.
 const PERSISTS_AFTER: Duration = Duration::from_secs(1);
+/// A delay persists without that wait if its queue has grown by this factor. After a burst or a pause, a queue shrinks.
+/// A growing one would reach several seconds during the wait, and locks would expire behind it.
+const PERSISTS_AT_GROWTH: usize = 2;
 /// A queue without a success or a timeout for this long is stuck, and its earlier delay says nothing.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// A connection or queue with fewer requests in flight is never refused because of a delay.
@@ -119,6 +122,8 @@ struct Queue {
 #[derive(Clone, Copy)]
 struct Delayed {
     first: Duration,
+    /// The length of the queue at `first`.
+    first_len: usize,
     last: Duration,
     /// The delay for each request in the queue, by Little's law. `None` until the delay persists.
     per_request: Option<Duration>,
@@ -213,9 +218,11 @@ impl Queue {
 
     fn observe(&mut self, ticket: &Ticket, delay: Duration, now: Duration) {
         self.delayed = (delay >= DELAY_DRAINED).then(|| {
-            let begins = Delayed { first: now, last: now, per_request: None };
+            let begins = Delayed { first: now, first_len: self.len, last: now, per_request: None };
             let mut delayed = Delayed { last: now, ..self.recent_delay(now).unwrap_or(begins) };
-            if ticket.began >= delayed.first + PERSISTS_AFTER {
+            let has_grown = self.len >= PERSISTS_AT_GROWTH * delayed.first_len;
+            let wait = if has_grown { Duration::ZERO } else { PERSISTS_AFTER };
+            if ticket.began >= delayed.first + wait {
                 // A request also waits for those behind it that share its log entry.
                 delayed.per_request = Some(delay / ticket.position.max(self.len) as u32);
             }

@@ -23,6 +23,7 @@ struct Model {
     queue: VecDeque<Ticket>,
     now: Duration,
     last_delay: Duration,
+    longest_delay: Duration,
 }
 
 impl Model {
@@ -34,6 +35,7 @@ impl Model {
             queue: VecDeque::new(),
             now,
             last_delay,
+            longest_delay: last_delay,
         }
     }
 
@@ -41,21 +43,37 @@ impl Model {
     fn run(&mut self, seconds: usize, window: usize, rate: usize) -> bool {
         let mut has_refused = false;
         for _ in 0..seconds * 100 {
-            self.now += SECOND / 100;
-            for ticket in self.queue.drain(..self.queue.len().min(rate / 100)) {
-                self.last_delay = self.now - ticket.began;
-                let end = if self.last_delay < self.arrival.timeout {
-                    End::Served
-                } else {
-                    End::TimedOut
-                };
-                self.rule.finish(&ticket, end, self.last_delay, self.now);
-            }
+            self.serve_for_10_ms(rate);
             let room = window.saturating_sub(self.queue.len());
             self.queue.extend(from_fn(|| self.rule.admit(self.arrival, self.now).ok()).take(room));
             has_refused |= self.queue.len() < window;
         }
         has_refused
+    }
+
+    /// Offers `offered` requests a second without waiting for replies. Returns whether any was refused.
+    fn run_open_loop(&mut self, seconds: usize, offered: usize, rate: usize) -> bool {
+        let mut has_refused = false;
+        for _ in 0..seconds * 100 {
+            self.serve_for_10_ms(rate);
+            for _ in 0..offered / 100 {
+                let ticket = self.rule.admit(self.arrival, self.now);
+                has_refused |= ticket.is_err();
+                self.queue.extend(ticket);
+            }
+        }
+        has_refused
+    }
+
+    fn serve_for_10_ms(&mut self, rate: usize) {
+        self.now += SECOND / 100;
+        for ticket in self.queue.drain(..self.queue.len().min(rate / 100)) {
+            self.last_delay = self.now - ticket.began;
+            self.longest_delay = self.longest_delay.max(self.last_delay);
+            let end =
+                if self.last_delay < self.arrival.timeout { End::Served } else { End::TimedOut };
+            self.rule.finish(&ticket, end, self.last_delay, self.now);
+        }
     }
 
     fn overloaded() -> Self {
@@ -98,6 +116,21 @@ fn pauses_and_elections_are_no_overload() {
         assert!(!model.run(pause, 3_000, 0));
         assert!(!model.run(1, 3_000, 20_000));
     }
+}
+
+#[test]
+fn a_growing_queue_is_shed_before_its_delay_reaches_seconds() {
+    let mut model = Model::new();
+    assert!(model.run_open_loop(6, 8_000, 4_000));
+    assert!(model.longest_delay < 3 * SECOND / 2, "{:?}", model.longest_delay);
+}
+
+#[test]
+fn a_queue_that_grows_only_during_a_pause_is_no_overload() {
+    let mut model = Model::new();
+    assert!(!model.run_open_loop(1, 2_000, 0));
+    assert!(!model.run_open_loop(3, 2_000, 4_000));
+    assert!(model.longest_delay >= SECOND && model.last_delay < DELAY_DRAINED);
 }
 
 #[test]
