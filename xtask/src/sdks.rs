@@ -85,8 +85,12 @@ fn python() -> Result<()> {
         "requirements-dev.txt",
     ])?;
     python(&["generate.py", "--check"])?;
-    python(&["-m", "ruff", "format", "--no-cache", "--check"])?;
-    python(&["-m", "ruff", "check", "--no-cache"])?;
+    // The ageing run has no configuration of its own, so ruff applies that of the working directory.
+    let ageing = "../../tests/ageing";
+    python(&["-m", "ruff", "format", "--no-cache", "--check", ".", ageing])?;
+    python(&["-m", "ruff", "check", "--no-cache", ".", ageing])?;
     let cache = tools.join("mypy-cache");
-    python(&["-m", "mypy", "--cache-dir", cache.to_str().context("the path is not UTF-8")?])
+    let cache = cache.to_str().context("the path is not UTF-8")?;
+    python(&["-m", "mypy", "--cache-dir", cache])?;
+    python(&["-m", "mypy", "--cache-dir", cache, ageing])
 }
