@@ -3,7 +3,10 @@
 # a user, its directories and the Dockerfile. Run it on the Debian or Ubuntu system that built the program. The file
 # THIRD-PARTY must be next to the program.
 set -euo pipefail
+shopt -s inherit_errexit
 umask 022
+# shellcheck source=deploy/cross/apt.sh
+source "$(dirname "$0")/../cross/apt.sh"
 
 fail() {
     echo "error: $*" >&2
@@ -18,18 +21,62 @@ package_of() {
         sed -n '/^diversion /!s/: .*//p'
 }
 
+# Copies the libraries that the program loads on this system, and their licences. Prints their source packages.
+copy_installed_libraries() {
+    local libraries library package
+    libraries=$(ldd "$program") || fail "$program is not a program for this system"
+    [[ $libraries != *'not found'* ]] || fail "$program needs a library that is not installed: $libraries"
+    while read -r library; do
+        copy_library "$library"
+        package=$(package_of "$library") || fail "$library belongs to no package, so its licence is unknown"
+        copy_licence "/usr/share/doc/${package%:*}"
+        dpkg-query --show --showformat "$source_format" "$package"
+    done < <(grep -o '/[^ ]*' <<< "$libraries")
+}
+
+# Does the same for an ARM program on x86-64, with the libraries that `cargo xtask release` allows. They come from
+# Debian's packages for ARM, because the copies of the cross compiler get no security updates.
+copy_arm_libraries() (
+    downloads=$(mktemp -d)
+    trap 'rm -rf "$downloads"' EXIT
+    cd "$downloads"
+    download {libc6,libgcc-s1}:arm64 >&2
+    # This package has the licence of libgcc.
+    download "$(dependency libgcc-s1_*.deb 'gcc-[0-9]+-base'):arm64" >&2
+    unpack files
+    for library in "${loader##*/}" libc.so.6 libm.so.6 libgcc_s.so.1; do
+        copy_library "$(find files -type f -name "$library")"
+    done
+    for package in libc6 libgcc-s1; do
+        copy_licence "files/usr/share/doc/$package"
+        dpkg-deb --show --showformat "$source_format" "$package"_*.deb
+    done
+)
+
+copy_library() {
+    if [ "${1##*/}" = "${loader##*/}" ]; then
+        install -m 755 "$1" "$out$loader"
+    else
+        install -m 644 "$1" "$out/usr/lib/"
+    fi
+}
+
+copy_licence() {
+    install -D -m 644 "$1/copyright" "$out/usr/share/doc/${1##*/}/copyright"
+}
+
 [ $# = 2 ] || fail "usage: $0 PROGRAM OUT_DIR"
-program=$1 out=$2 here=$(dirname "$0")
+program=$1 out=$(realpath --canonicalize-missing "$2") here=$(dirname "$0")
 [ -f "$program" ] || fail "$program is not a file"
 [ ! -e "$out" ] || [ -z "$(ls -A "$out")" ] || fail "$out is not empty; remove it first"
 command -v dpkg-query > /dev/null || fail "dpkg-query is missing; it finds the licences of the libraries"
-libraries=$(ldd "$program") || fail "$program is not a dynamically linked program for this system"
-[[ $libraries != *'not found'* ]] || fail "$program needs a library that is not installed: $libraries"
+loader=$(LC_ALL=C readelf --program-headers "$program" | sed -n 's/.*program interpreter: \(.*\)]$/\1/p')
+[ -n "$loader" ] || fail "$program is not a dynamically linked program"
 # The system's own bundle may include private authorities of this machine.
 authorities=(/usr/share/ca-certificates/mozilla/*.crt)
 [ -f "${authorities[0]}" ] || fail "the package ca-certificates is missing; buckets and webhooks need it"
 
-mkdir -p "$out"/{etc/ssl/certs,lib64,usr/lib,usr/share/common-licenses,var/lib/latitude}
+mkdir -p "$out"/{etc/ssl/certs,lib,lib64,usr/lib,usr/share/common-licenses,var/lib/latitude}
 install -m 644 "$here/Dockerfile" "$out/Dockerfile"
 install -D -m 755 "$program" "$out/usr/bin/latitude"
 install -D -m 644 "$here/../../LICENSE" "$out/usr/share/doc/latitude/LICENSE"
@@ -44,24 +91,21 @@ install -d -m 1777 "$out/tmp"
 awk 1 "${authorities[@]}" > "$out/etc/ssl/certs/ca-certificates.crt"
 install -D -m 644 /usr/share/doc/ca-certificates/copyright "$out/usr/share/doc/ca-certificates/copyright"
 
-packages=()
-while read -r library; do
-    case $library in
-        /lib64/ld-*) install -m 755 "$library" "$out/lib64/" ;;
-        *) install -m 644 "$library" "$out/usr/lib/" ;;
-    esac
-    package=$(package_of "$library") || fail "$library belongs to no package, so its licence is unknown"
-    packages+=("$package")
-    install -D -m 644 "/usr/share/doc/${package%:*}/copyright" "$out/usr/share/doc/${package%:*}/copyright"
-done < <(grep -o '/[^ ]*' <<< "$libraries")
+# shellcheck disable=SC2016 # dpkg expands the fields.
+source_format='  ${source:Package}=${source:Version}\n'
+if [[ $loader == *aarch64* && $(uname -m) != aarch64 ]]; then
+    sources=$(copy_arm_libraries)
+else
+    sources=$(copy_installed_libraries)
+fi
 
 # The copyright files refer to these texts.
 install -m 644 /usr/share/common-licenses/* "$out/usr/share/common-licenses/"
 {
-    echo "The libraries in /usr/lib and /lib64 are unmodified files from these source packages of"
+    echo "The libraries in /usr/lib and ${loader%/*} are unmodified files from these source packages of"
     sed -n 's/^PRETTY_NAME="\(.*\)"$/\1:/p' /etc/os-release
     echo
-    dpkg-query --show --showformat '  ${source:Package}=${source:Version}\n' "${packages[@]}" | sort -u
+    sort -u <<< "$sources"
     echo
     echo "Their licences, which include the GNU LGPL, are in /usr/share/doc/*/copyright. If you distribute this image,"
     echo "you must also offer those sources. \`apt-get source NAME=VERSION\` downloads them."

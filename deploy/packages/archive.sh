@@ -3,7 +3,7 @@
 # shellcheck source=deploy/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-name=latitude-$VERSION-$(uname -m)-linux
+name=latitude-$VERSION-$ARCH-linux
 install -D -m 755 "$PROGRAM" "$name/latitude"
 install -m 644 "$ROOT/LICENSE" "$OUT/THIRD-PARTY" "$name"
 completions bash "$name/completions/latitude.bash"

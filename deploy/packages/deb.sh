@@ -17,11 +17,12 @@ for script in postinst prerm postrm; do
 done
 echo /etc/latitude.toml > DEBIAN/conffiles
 find usr -type f -exec md5sum {} + > DEBIAN/md5sums
+if [ "$ARCH" = aarch64 ]; then architecture=arm64; else architecture=$(dpkg --print-architecture); fi
 # `cargo xtask release` has checked that the program needs no other library.
 cat > DEBIAN/control << END
 Package: latitude
 Version: $VERSION
-Architecture: $(dpkg --print-architecture)
+Architecture: $architecture
 Maintainer: The Latitude developers
 Installed-Size: $(du -sk usr | cut -f 1)
 Depends: libc6 (>= $GLIBC), libgcc-s1, passwd

@@ -1,13 +1,13 @@
 # shellcheck shell=bash
 # The shared start of the packaging scripts. `cargo xtask release` runs each as:
 #
-#   VERSION=0.4.0 GLIBC=2.34 SCRIPT PROGRAM OUT_DIR
+#   VERSION=0.4.0 GLIBC=2.34 ARCH=x86_64 MANUAL=DIR SCRIPT PROGRAM OUT_DIR
 #
 # The script puts its files into $STAGE, and writes one package into $OUT.
 set -euo pipefail
 umask 022
 
-: "${VERSION:?}" "${GLIBC:?}"
+: "${VERSION:?}" "${GLIBC:?}" "${ARCH:?}"
 # shellcheck disable=SC2034 # The scripts use these variables.
 {
     ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -22,6 +22,8 @@ cd "$STAGE"
 
 # completions SHELL FILE: writes the completion script of a shell.
 completions() {
+    local emulator=()
+    [ "$ARCH" = "$(uname -m)" ] || emulator=("qemu-$ARCH" -L "/usr/$ARCH-linux-gnu")
     mkdir -p "$(dirname "$2")"
-    "$PROGRAM" completions "$1" > "$2"
+    "${emulator[@]}" "$PROGRAM" completions "$1" > "$2"
 }

@@ -4,7 +4,7 @@
 source "$(dirname "$0")/lib.sh"
 
 name=latitude_server-$VERSION
-tag=py3-none-manylinux_${GLIBC/./_}_$(uname -m)
+tag=py3-none-manylinux_${GLIBC/./_}_$ARCH
 info=$name.dist-info
 install -D -m 755 "$PROGRAM" "$name.data/scripts/latitude"
 install -D -m 644 "$ROOT/LICENSE" "$info/LICENSE"

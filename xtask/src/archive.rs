@@ -16,7 +16,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{env, fmt, process};
 
 use anyhow::{Context, Result};
@@ -26,6 +25,7 @@ use crate::cargo::{self, Metadata, cargo, output};
 use crate::programs::cores;
 use crate::progress::Progress;
 use crate::setup::Build;
+use crate::target::Target;
 use crate::unity;
 
 const NAME: &str = "librocksdb.a";
@@ -69,19 +69,19 @@ pub(crate) struct Key {
 
 impl Key {
     /// The key of the optimized archive for the current source tree on this machine.
-    pub(crate) fn of_workspace(features: &BTreeSet<String>) -> Result<Self> {
+    pub(crate) fn of_workspace(features: &BTreeSet<String>, target: Target) -> Result<Self> {
         let read = |path| {
             fs::read_to_string(cargo::root().join(path))
                 .with_context(|| format!("cannot read {path}"))
         };
-        let (target, config) = (host()?, read(".cargo/config.toml")?);
+        let (triple, config) = (target.triple()?, read(".cargo/config.toml")?);
         Ok(Self {
             version: locked_version(&read("Cargo.lock")?, "librocksdb-sys")
                 .context("librocksdb-sys is not in Cargo.lock")?
                 .to_owned(),
-            compiler: Compiler::find()?.name,
-            rustflags: [rustflags(&config, &target), rustflags(&config, ALL_TARGETS)].concat(),
-            target,
+            compiler: Compiler::find(target)?.name,
+            rustflags: [rustflags(&config, &triple), rustflags(&config, ALL_TARGETS)].concat(),
+            target: triple,
             features: features.clone(),
             cxxflags: env::var("CXXFLAGS").unwrap_or_default(),
             build: Build::Optimized,
@@ -125,23 +125,12 @@ pub(crate) struct Compiler {
 }
 
 impl Compiler {
-    /// Finds the compiler that `CXX` names, or `c++`.
-    pub(crate) fn find() -> Result<Self> {
-        let cxx = env::var("CXX").unwrap_or_else(|_| "c++".into());
-        // `CXX` may include a wrapper: `ccache g++`.
-        let mut words = cxx.split_whitespace();
-        let mut command = Command::new(words.next().unwrap_or("c++"));
-        let text = output(command.args(words).arg("--version"))?;
-        let name =
-            text.lines().next().with_context(|| format!("`{cxx} --version` printed nothing"))?;
+    /// Finds the compiler for a target.
+    pub(crate) fn find(target: Target) -> Result<Self> {
+        let text = output(target.cxx().arg("--version"))?;
+        let name = text.lines().next().context("the C++ compiler printed no version")?;
         Ok(Self { name: name.to_owned() })
     }
-}
-
-fn host() -> Result<String> {
-    let text = output(Command::new("rustc").arg("-vV"))?;
-    let host = text.lines().find_map(|line| line.strip_prefix("host: "));
-    Ok(host.context("`rustc -vV` printed no host triple")?.to_owned())
 }
 
 /// The version of a package in a lock file.
@@ -215,7 +204,7 @@ pub(crate) fn lock(dir: &Path) -> Result<File> {
         Err(TryLockError::WouldBlock) => {}
         Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the archive"),
     }
-    println!("setup: another setup is preparing RocksDB, waiting for it");
+    println!("setup: another setup is preparing {}, waiting for it", dir.display());
     file.lock().context("cannot lock the archive")?;
     Ok(file)
 }
@@ -232,7 +221,7 @@ fn remove_builds(dir: &Path) -> Result<()> {
 }
 
 /// Compiles RocksDB as the workspace would, but in its own directory. Returns the archive.
-pub(crate) fn compile(dir: &Path, key: &Key) -> Result<PathBuf> {
+pub(crate) fn compile(dir: &Path, key: &Key, target: Target) -> Result<PathBuf> {
     let (kind, units, minutes) = match key.build {
         Build::Quick => ("quick", QUICK_UNITS, "3 to 5"),
         Build::Optimized => ("optimized", UNITS, "8 to 15"),
@@ -241,15 +230,25 @@ pub(crate) fn compile(dir: &Path, key: &Key) -> Result<PathBuf> {
         "setup: the {kind} RocksDB is compiled once per machine, in {minutes} minutes on two cores"
     );
     // The logs are outside `dir`, so that they outlive it.
-    compile_in(&dir.join("units"), &dir.with_file_name("units.log"), key, units).or_else(|error| {
+    let attempt = |name: &str, units_max| {
+        let log = dir.with_file_name(format!("{name}.log"));
+        compile_in(&dir.join(name), &log, key, target, units_max)
+    };
+    attempt("units", units).or_else(|error| {
         println!(
             "setup: {error:#}\nsetup: retrying file by file, which takes about fifteen minutes"
         );
-        compile_in(&dir.join("files"), &dir.with_file_name("files.log"), key, usize::MAX)
+        attempt("files", usize::MAX)
     })
 }
 
-fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<PathBuf> {
+fn compile_in(
+    dir: &Path,
+    log: &Path,
+    key: &Key,
+    target: Target,
+    units_max: usize,
+) -> Result<PathBuf> {
     let package = unity::write(dir, &key.features, units_max)?;
     let target_dir = dir.join("target");
     let mut build = cargo(&["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]);
@@ -257,10 +256,9 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
     build.args(["--message-format", "json-render-diagnostics", "--target-dir"]).arg(&target_dir);
     // Compile RocksDB even if an older `.cargo/rocksdb.toml` points to an archive.
     build.env("ROCKSDB_COMPILE", "1");
-    // Use only the flags in the key, regardless of the environment and the user's cargo configuration. Build
-    // for this machine, regardless of the configured target.
+    // Use only the flags in the key, regardless of the environment and the user's cargo configuration.
     build.env("CARGO_ENCODED_RUSTFLAGS", key.rustflags.join("\x1f"));
-    build.env_remove("CARGO_BUILD_TARGET");
+    target.configure(&mut build)?;
     build.env("CARGO_BUILD_BUILD_DIR", &target_dir);
     if key.build == Build::Quick {
         build.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
@@ -272,7 +270,7 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
 
     let messages = dir.join("messages.json");
     build.stdout(File::create(&messages)?);
-    let count_done = || objects(&target_dir.join("release/build"));
+    let count_done = || objects(&target.dir(&target_dir).join("release/build"));
     Progress::stdout("setup: compiling RocksDB", package.units).run(&mut build, log, count_done)?;
     let out_dir = out_dir(&fs::read_to_string(messages)?);
     Ok(out_dir.context("cargo did not report the directory of RocksDB's archive")?.join(NAME))

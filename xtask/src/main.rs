@@ -33,6 +33,7 @@ mod sdks;
 mod setup;
 mod shell;
 mod sim;
+mod target;
 mod test;
 mod unity;
 mod upgrade;
@@ -111,6 +112,8 @@ cargo xtask <verb>
                 replaces the profile `production`; `--program PATH` packages that program instead
                 of building one. `--check` then runs the scripts in tests/packages, some of which
                 need root. `--only NAMES` selects some, as in `--only deb,wheel`.
+                `--target aarch64-unknown-linux-gnu` builds for ARM Linux on x86-64, writes
+                target/aarch64-unknown-linux-gnu/dist, and checks the packages under qemu.
 
   help          Print this text.
 ";

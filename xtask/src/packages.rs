@@ -10,6 +10,7 @@ use anyhow::{Result, bail};
 
 use crate::archive::Compiler;
 use crate::cargo::{cargo, output, run};
+use crate::target::Target;
 
 /// Ensures that the system packages are installed.
 pub(crate) fn ensure() -> Result<()> {
@@ -79,7 +80,7 @@ pub(crate) fn ensure_linters() -> Result<()> {
 
 /// The Debian packages of the missing tools.
 fn missing() -> Vec<&'static str> {
-    let compiler = Compiler::find().is_err().then_some("g++");
+    let compiler = Compiler::find(Target::Host).is_err().then_some("g++");
     let libclang =
         (!libclang_dirs().iter().any(|dir| contains_libclang(dir))).then_some("libclang-dev");
     // The build of jemalloc needs make.

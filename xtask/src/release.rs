@@ -9,7 +9,8 @@ mod check;
 mod libraries;
 mod notices;
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,7 +18,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{self, Metadata, cargo, output, run};
 use crate::packages;
-use crate::setup::{Build, setup};
+use crate::setup::{Build, cross_archive, setup};
+use crate::target::Target;
 
 const PACKAGE: &str = "latitude-server";
 
@@ -28,6 +30,8 @@ const TOOLS: [(&str, &str); 4] =
 #[derive(Default, PartialEq, Eq, Debug)]
 struct Options {
     profile: Option<String>,
+    /// The triple of the system that the packages are for, by default this machine.
+    target: Option<String>,
     /// A program to package instead of building one.
     program: Option<PathBuf>,
     check: bool,
@@ -46,6 +50,7 @@ impl Options {
                 "--only" => options.only.extend(value()?.split(',').map(str::to_owned)),
                 "--profile" => options.profile = Some(value()?.clone()),
                 "--program" => options.program = Some(value()?.into()),
+                "--target" => options.target = Some(value()?.clone()),
                 _ => bail!("unknown argument `{flag}`; `cargo xtask help` lists the arguments"),
             }
         }
@@ -58,21 +63,26 @@ impl Options {
     }
 }
 
-/// Writes the packages into `target/dist`. With `--check` it then tests them.
+/// Writes the packages into `target/dist`, or `target/TRIPLE/dist` for another machine. With `--check` it then tests them.
 pub(crate) fn release(args: &[String]) -> Result<()> {
     let options = Options::parse(args)?;
+    let host = Target::Host.triple()?;
+    let target = Target::parse(options.target.as_deref().unwrap_or(&host), &host)?;
+    let scripts = if target == Target::Host { "tests/packages" } else { "tests/packages/arm" };
     // A misspelt test name fails here, before the long build.
-    let tests = check::select(&cargo::root().join("tests/packages"), &options.only)?;
+    let tests = check::select(&cargo::root().join(scripts), &options.only)?;
     let commit = clean_commit(&cargo::root())?;
     packages::ensure_tools(&TOOLS)?;
+    target.ensure_tools()?;
     let metadata = Metadata::load()?;
-    let target = metadata.target_dir()?;
+    let build_dir = target.dir(&metadata.target_dir()?);
+    let profile = options.profile.as_deref().unwrap_or("production");
     let program = match options.program {
         Some(program) => program,
-        None => build(&target, options.profile.as_deref().unwrap_or("production"), &commit)?,
+        None => build(target, &build_dir, profile, &commit)?,
     };
-    let dist = target.join("dist");
-    package(&program, metadata.version_of(PACKAGE)?, &dist)?;
+    let dist = build_dir.join("dist");
+    package(&program, target, metadata.version_of(PACKAGE)?, &dist)?;
     if options.check { check::run(&tests, &dist) } else { Ok(()) }
 }
 
@@ -89,34 +99,44 @@ fn clean_commit(checkout: &Path) -> Result<String> {
 }
 
 /// Builds the program, and returns its path.
-fn build(target: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
-    setup(Build::Optimized)?;
+fn build(target: Target, build_dir: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
     // `cargo rustc` passes the linker's flags to the last crate only.
     let mut build = cargo(&["rustc", "--locked", "--profile", profile, "-p", PACKAGE]);
-    build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target)?);
+    if target == Target::Host {
+        setup(Build::Optimized)?;
+    } else {
+        let kind = if profile == "dev" { Build::Quick } else { Build::Optimized };
+        // The environment overrides `.cargo/rocksdb.toml`.
+        build.env("ROCKSDB_LIB_DIR", cross_archive(kind, target)?).env("ROCKSDB_STATIC", "1");
+    }
+    target.configure(&mut build)?;
+    build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target, build_dir)?);
     // The flags in `.cargo/config.toml` are for simulations. `cargo install` builds without them too.
     build.env("CARGO_ENCODED_RUSTFLAGS", "");
     run(build.env("LATITUDE_COMMIT", commit))?;
-    Ok(target.join(if profile == "dev" { "debug" } else { profile }).join("latitude"))
+    Ok(build_dir.join(if profile == "dev" { "debug" } else { profile }).join("latitude"))
 }
 
 /// Replaces `dist` with the packages of `program`.
-fn package(program: &Path, version: &str, dist: &Path) -> Result<()> {
-    libraries::check(program)?;
+fn package(program: &Path, target: Target, version: &str, dist: &Path) -> Result<()> {
+    let triple = target.triple()?;
+    let (arch, _) = triple.split_once('-').context("the target has no architecture")?;
+    check_processor(program, arch)?;
+    libraries::check(program, target)?;
     // The program may be in `dist`, and a failed step must not leave half a release there.
     let staging = dist.with_extension("partial");
     remove_dir(&staging)?;
     fs::create_dir_all(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
     let stripped = staging.join("latitude");
-    run(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
-    fs::write(staging.join("THIRD-PARTY"), notices::render()?)
+    run(Command::new(target.tool("strip")).arg("-o").arg(&stripped).arg(program))?;
+    fs::write(staging.join("THIRD-PARTY"), notices::render(&triple)?)
         .context("cannot write THIRD-PARTY")?;
 
     let deploy = cargo::root().join("deploy");
     for name in ["archive", "deb", "wheel"] {
         println!("release: {name}");
         let mut script = Command::new(deploy.join(format!("packages/{name}.sh")));
-        script.env("VERSION", version).env("GLIBC", libraries::GLIBC);
+        script.env("VERSION", version).env("GLIBC", libraries::GLIBC).env("ARCH", arch);
         run(script.arg(&stripped).arg(&staging))?;
     }
     let files = file_names(&staging)?;
@@ -130,6 +150,25 @@ fn package(program: &Path, version: &str, dist: &Path) -> Result<()> {
     bundle(dist)?;
     println!("release: wrote {}", dist.display());
     file_names(dist)?.iter().for_each(|name| println!("  {name}"));
+    Ok(())
+}
+
+/// Fails unless the ELF header of the program names the processor with which the packages will be labelled.
+fn check_processor(program: &Path, arch: &str) -> Result<()> {
+    let mut header = [0; 20];
+    File::open(program)
+        .and_then(|mut file| file.read_exact(&mut header))
+        .with_context(|| format!("cannot read {}", program.display()))?;
+    let found = match header {
+        [0x7f, b'E', b'L', b'F', .., 62, 0] => "x86_64",
+        [0x7f, b'E', b'L', b'F', .., 183, 0] => "aarch64",
+        _ => bail!("{} is not a Linux program for x86-64 or ARM", program.display()),
+    };
+    ensure!(
+        found == arch,
+        "{} is not a program for {arch}; use `--target {found}-unknown-linux-gnu`",
+        program.display()
+    );
     Ok(())
 }
 
@@ -179,6 +218,16 @@ mod tests {
         let listed =
             output(Command::new("tar").arg("-tvf").arg(root.path().join(artifact))).unwrap();
         assert!(listed.contains("-rwxr-xr-x") && listed.contains("./empty/"), "{listed}");
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs an ELF program")]
+    fn a_program_for_another_processor_is_not_packaged() {
+        let program = std::env::current_exe().unwrap();
+        for arch in ["x86_64", "aarch64"] {
+            assert_eq!(check_processor(&program, arch).is_ok(), arch == std::env::consts::ARCH);
+        }
+        assert!(check_processor(&cargo::root().join("LICENSE"), "x86_64").is_err());
     }
 
     #[test]

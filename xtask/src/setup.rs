@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::archive::{self, Key};
 use crate::cargo::{self, Metadata};
+use crate::target::Target;
 use crate::{conda, packages};
 
 /// The kind of build that a command needs.
@@ -47,8 +48,9 @@ pub(crate) fn setup(build: Build) -> Result<()> {
     };
     packages::ensure()?;
 
-    let (cache, key) = (cache_dir()?.join("rocksdb"), Key::of_workspace(&features)?);
-    let library = obtain(build, &cache, &key, conda::ensure, archive::compile)?;
+    let (cache, key) = (cache_dir()?.join("rocksdb"), Key::of_workspace(&features, Target::Host)?);
+    let compile = |dir: &Path, key: &Key| archive::compile(dir, key, Target::Host);
+    let library = obtain(build, &cache, &key, conda::ensure, compile)?;
     let config = cargo::root().join(".cargo/rocksdb.toml");
     if cargo::write_if_different(&config, &config_text(&library)?)? {
         println!("setup: wrote .cargo/rocksdb.toml");
@@ -56,6 +58,17 @@ pub(crate) fn setup(build: Build) -> Result<()> {
     let (Library::Static(dir) | Library::Shared(dir)) = library;
     println!("setup: RocksDB is at {}", dir.display());
     Ok(())
+}
+
+/// Returns the directory of a static RocksDB for another machine. `.cargo/rocksdb.toml` keeps the host's library.
+pub(crate) fn cross_archive(build: Build, target: Target) -> Result<PathBuf> {
+    packages::ensure()?;
+    let features = archive::features(&Metadata::load()?).context("no crate uses RocksDB")?;
+    let optimized = Key::of_workspace(&features, target)?;
+    let key = if build == Build::Quick { optimized.quick() } else { optimized };
+    let dir = cache_dir()?.join("rocksdb").join(key.dir_name());
+    archive::ensure(&dir, &key, |dir, key| archive::compile(dir, key, target))?;
+    Ok(dir)
 }
 
 /// Returns the library that is ready soonest among those that the build accepts.

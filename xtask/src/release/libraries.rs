@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{self, output, run};
+use crate::target::Target;
 
 /// The oldest supported glibc.
 pub(super) const GLIBC: &str = "2.34";
@@ -14,39 +15,33 @@ pub(super) const GLIBC: &str = "2.34";
 /// The prefixes of the libraries that the program may load: glibc and the unwinder.
 const ALLOWED: [&str; 4] = ["libc.so.", "libm.so.", "ld-linux-", "libgcc_s.so."];
 
-/// Prepares files in `target`, and returns the flags with which rustc links libstdc++ statically.
+/// Prepares files in `build_dir`, and returns the flags with which rustc links libstdc++ statically.
 ///
 /// `librocksdb-sys` links with `-lstdc++`, on which `-static-libstdc++` has no effect. The linker takes the
 /// library from the first directory that has it in either form, so the flags add one with only `libstdc++.a`.
-pub(super) fn link_flags(target: &Path) -> Result<[String; 2]> {
-    let printed = output(compiler().arg("-print-file-name=libstdc++.a"))?;
+pub(super) fn link_flags(target: Target, build_dir: &Path) -> Result<[String; 2]> {
+    let printed = output(target.cxx().arg("-print-file-name=libstdc++.a"))?;
     // The compiler prints the bare name if it has no such file.
     let archive = Path::new(printed.trim());
     ensure!(
         archive.is_absolute(),
         "the C++ compiler has no libstdc++.a; install the static libstdc++"
     );
-    let dir = target.join("static-libstdcxx");
+    let dir = build_dir.join("static-libstdcxx");
     fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     fs::copy(archive, dir.join("libstdc++.a"))
         .with_context(|| format!("cannot copy {}", archive.display()))?;
 
     let (source, object) =
         (cargo::root().join("xtask/src/release/arc4random.c"), dir.join("arc4random.o"));
-    run(compiler().args(["-x", "c", "-c", "-O2", "-fPIC", "-o"]).arg(&object).arg(source))?;
+    run(target.cxx().args(["-x", "c", "-c", "-O2", "-fPIC", "-o"]).arg(&object).arg(source))?;
     Ok([format!("-Lnative={}", dir.display()), format!("-Clink-arg={}", object.display())])
 }
 
-/// The C++ compiler. The shell splits a `CXX` that includes a wrapper, such as `ccache g++`.
-fn compiler() -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", r#"${CXX:-c++} "$@""#, "sh"]);
-    command
-}
-
 /// Fails if the program needs a library outside [`ALLOWED`], or a glibc newer than [`GLIBC`].
-pub(super) fn check(program: &Path) -> Result<()> {
-    let headers = output(Command::new("objdump").arg("--private-headers").arg(program))?;
+pub(super) fn check(program: &Path, target: Target) -> Result<()> {
+    let headers =
+        output(Command::new(target.tool("objdump")).arg("--private-headers").arg(program))?;
     let unsupported = unsupported(&headers);
     ensure!(
         unsupported.is_empty(),

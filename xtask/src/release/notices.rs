@@ -14,8 +14,9 @@ use crate::cargo::{Metadata, cargo, output};
 const DEPTH: usize = 2;
 
 /// Lists each library with its licence, and then each distinct licence text with its libraries.
-pub(super) fn render() -> Result<String> {
+pub(super) fn render(triple: &str) -> Result<String> {
     let mut tree = cargo(&["tree", "--locked", "-p", PACKAGE, "--edges", "normal,no-proc-macro"]);
+    tree.args(["--target", triple]);
     let tree = output(tree.args(["--prefix", "none", "--format", "{p}|{l}"]))?;
     let metadata = Metadata::with_dependencies()?;
     let mut list = String::from("The program `latitude` contains these libraries.\n\n");
