@@ -12,10 +12,7 @@ step "unpack"
 tar --extract --file "$RELEASE"/latitude-*.tar.gz
 dirs=(latitude-*)
 dir=${dirs[0]}
-for file in LICENSE THIRD-PARTY completions/{latitude.bash,_latitude,latitude.fish}; do
-    [ -s "$dir/$file" ] || fail "the archive has no $file"
-done
-cmp "$dir/latitude" "$RELEASE/latitude" || fail "the archive has a different program"
+check_archive "$dir"
 
 smoke_test "$dir/latitude"
 

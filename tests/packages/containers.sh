@@ -21,8 +21,8 @@ declare -A IPS=([host]=10.74.0.1)
 build_image() {
     step "build the image"
     local buildah=(buildah --root "$SCRATCH/storage" --runroot "$SCRATCH/run" --storage-driver vfs) manifest layer
-    "${buildah[@]}" build --pull-never --tag "dir:$SCRATCH/image" "$RELEASE/image" > build.log 2>&1 ||
-        fail "buildah could not build $RELEASE/image"
+    "${buildah[@]}" build --pull-never ${BUILD_PLATFORM:+--platform "$BUILD_PLATFORM"} --tag "dir:$SCRATCH/image" \
+        "$RELEASE/image" > build.log 2>&1 || fail "buildah could not build $RELEASE/image"
     manifest=image/manifest.json
     jq .config "image/$(jq -r '.config.digest | ltrimstr("sha256:")' $manifest)" > image.json
     mkdir -m 755 rootfs

@@ -75,6 +75,24 @@ need_conda() {
     PATH=$PATH:$prefix/bin
 }
 
+# Creates the Python environment `venv`.
+create_venv() {
+    need_debian python3
+    # Debian ships `ensurepip`, which `venv` needs, as a separate package.
+    python3 -c 'import ensurepip' 2> /dev/null || install_debian python3-venv
+    export PIP_DISABLE_PIP_VERSION_CHECK=1
+    python3 -m venv venv
+}
+
+# check_archive DIR: checks the files of the unpacked archive.
+check_archive() {
+    local file
+    for file in LICENSE THIRD-PARTY completions/{latitude.bash,_latitude,latitude.fish}; do
+        [ -s "$1/$file" ] || fail "the archive has no $file"
+    done
+    cmp "$1/latitude" "$RELEASE/latitude" || fail "the archive has a different program"
+}
+
 # spawn NAME COMMAND...: starts a program in the background. Its output goes to $SCRATCH/NAME.log.
 spawn() {
     local name=$1

@@ -3,15 +3,11 @@
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-need_debian python3
-# Debian ships `ensurepip`, which `venv` needs, as a separate package.
-python3 -c 'import ensurepip' 2> /dev/null || install_debian python3-venv
 wheels=("$RELEASE"/*.whl)
 wheel=${wheels[0]}
-export PIP_DISABLE_PIP_VERSION_CHECK=1
 
 step "pip install"
-python3 -m venv venv
+create_venv
 venv/bin/pip install --quiet --no-index "$wheel"
 smoke_test venv/bin/latitude
 

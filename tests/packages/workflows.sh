@@ -10,6 +10,6 @@ step "actionlint"
 actionlint "${workflows[@]}"
 
 step "every command is \`cargo xtask\`"
-if grep -E '^[ -]*run:' "${workflows[@]}" | grep -vE 'run: cargo xtask [-a-z ]+$'; then
+if grep -E '^[ -]*run:' "${workflows[@]}" | grep -vE 'run: cargo xtask [-a-z0-9 ]+$'; then
     fail "move these commands into xtask, so that they also run outside GitHub"
 fi
