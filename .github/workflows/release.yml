@@ -17,7 +17,7 @@ jobs:
       image: rust:1.95-bookworm
       # The package tests create mount and network namespaces.
       options: --privileged
-    timeout-minutes: 180
+    timeout-minutes: 360
     env:
       # The checkout belongs to the runner's user, and the container runs as root.
       GIT_CONFIG_COUNT: 1
@@ -46,4 +46,14 @@ jobs:
           name: latitude
           # An artifact keeps no file modes and no empty directories, and the image needs both.
           path: target/dist.tar
+          if-no-files-found: error
+      # The tests of the ARM release use the x86-64 program from above.
+      - uses: dtolnay/rust-toolchain@1.95.0
+        with:
+          targets: aarch64-unknown-linux-gnu
+      - run: cargo xtask release --check --target aarch64-unknown-linux-gnu
+      - uses: actions/upload-artifact@v7
+        with:
+          name: latitude-arm
+          path: target/aarch64-unknown-linux-gnu/dist.tar
           if-no-files-found: error
