@@ -87,7 +87,8 @@ create_venv() {
 # check_archive DIR: checks the files of the unpacked archive.
 check_archive() {
     local file
-    for file in LICENSE THIRD-PARTY completions/{latitude.bash,_latitude,latitude.fish}; do
+    for file in LICENSE THIRD-PARTY completions/{latitude.bash,_latitude,latitude.fish} \
+        manual/{index.html,api/latitude_client/index.html}; do
         [ -s "$1/$file" ] || fail "the archive has no $file"
     done
     cmp "$1/latitude" "$RELEASE/latitude" || fail "the archive has a different program"

@@ -17,9 +17,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{self, Metadata, cargo, output, run};
-use crate::packages;
 use crate::setup::{Build, cross_archive, setup};
 use crate::target::Target;
+use crate::{docs, packages};
 
 const PACKAGE: &str = "latitude-server";
 
@@ -132,12 +132,13 @@ fn package(program: &Path, target: Target, version: &str, dist: &Path) -> Result
     fs::write(staging.join("THIRD-PARTY"), notices::render(&triple)?)
         .context("cannot write THIRD-PARTY")?;
 
+    let manual = docs::render_with_api()?;
     let deploy = cargo::root().join("deploy");
     for name in ["archive", "deb", "wheel"] {
         println!("release: {name}");
         let mut script = Command::new(deploy.join(format!("packages/{name}.sh")));
         script.env("VERSION", version).env("GLIBC", libraries::GLIBC).env("ARCH", arch);
-        run(script.arg(&stripped).arg(&staging))?;
+        run(script.env("MANUAL", &manual).arg(&stripped).arg(&staging))?;
     }
     let files = file_names(&staging)?;
     let sums = output(Command::new("sha256sum").current_dir(&staging).args(&files))?;
