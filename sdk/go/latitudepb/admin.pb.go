@@ -2624,7 +2624,10 @@ type CreateKeyspaceRequest struct {
 	// Whether nodes compress the keyspace's data that they send to other regions. Absent: true.
 	Compress *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
 	// The homes of key prefixes. Their ranges are created there, in addition to those of `ranges` or `split_at`.
-	Homes         []*Home `protobuf:"bytes,20,rep,name=homes,proto3" json:"homes,omitempty"`
+	Homes []*Home `protobuf:"bytes,20,rep,name=homes,proto3" json:"homes,omitempty"`
+	// A soft limit on the size of one copy of the data. Above it, writes that add data fail with VALUE_TOO_LARGE.
+	// 0: no limit. It needs feature level 8, and nodes up to 0.4.0 ignore the field.
+	MaxSizeBytes  uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2771,6 +2774,13 @@ func (x *CreateKeyspaceRequest) GetHomes() []*Home {
 	return nil
 }
 
+func (x *CreateKeyspaceRequest) GetMaxSizeBytes() uint64 {
+	if x != nil {
+		return x.MaxSizeBytes
+	}
+	return 0
+}
+
 type CreateKeyspaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace      *KeyspaceStatus        `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
@@ -2914,7 +2924,12 @@ type KeyspaceStatus struct {
 	GroupSeparator []byte `protobuf:"bytes,13,opt,name=group_separator,json=groupSeparator,proto3" json:"group_separator,omitempty"`
 	KeepDeletesMs  uint64 `protobuf:"varint,14,opt,name=keep_deletes_ms,json=keepDeletesMs,proto3" json:"keep_deletes_ms,omitempty"`
 	// Whether nodes compress the keyspace's data that they send to other regions. Absent: the node is too old to know.
-	Compress      *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	Compress *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	// As in CreateKeyspaceRequest.
+	MaxSizeBytes uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
+	// The size that counts towards the limit, as the serving node last knew it. Only ListKeyspaces sets it, once a
+	// keyspace with a limit has been measured.
+	SizeBytes     *uint64 `protobuf:"varint,22,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3052,6 +3067,20 @@ func (x *KeyspaceStatus) GetCompress() bool {
 		return *x.Compress
 	}
 	return false
+}
+
+func (x *KeyspaceStatus) GetMaxSizeBytes() uint64 {
+	if x != nil {
+		return x.MaxSizeBytes
+	}
+	return 0
+}
+
+func (x *KeyspaceStatus) GetSizeBytes() uint64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
 }
 
 type DropKeyspaceRequest struct {
@@ -5724,7 +5753,9 @@ type AlterKeyspaceRequest struct {
 	DefaultTtlMs  *uint64 `protobuf:"varint,12,opt,name=default_ttl_ms,json=defaultTtlMs,proto3,oneof" json:"default_ttl_ms,omitempty"`
 	KeepDeletesMs *uint64 `protobuf:"varint,13,opt,name=keep_deletes_ms,json=keepDeletesMs,proto3,oneof" json:"keep_deletes_ms,omitempty"`
 	// Whether nodes compress the keyspace's data that they send to other regions. Absent: unchanged.
-	Compress      *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	Compress *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
+	// As in CreateKeyspaceRequest. Absent: unchanged.
+	MaxSizeBytes  *uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3,oneof" json:"max_size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5827,6 +5858,13 @@ func (x *AlterKeyspaceRequest) GetCompress() bool {
 		return *x.Compress
 	}
 	return false
+}
+
+func (x *AlterKeyspaceRequest) GetMaxSizeBytes() uint64 {
+	if x != nil && x.MaxSizeBytes != nil {
+		return *x.MaxSizeBytes
+	}
+	return 0
 }
 
 // Replicas by region. Empty means three spread voters, or no learners.
@@ -9286,7 +9324,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\alearner\x18\x03 \x01(\bR\alearner\"D\n" +
 	"\x0eRegionReplicas\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\"\x93\x05\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"\xb9\x05\n" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x16.latitude.v1.ValueTypeR\x04type\x12\x16\n" +
@@ -9304,14 +9342,15 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0fgroup_separator\x18\r \x01(\fR\x0egroupSeparator\x12&\n" +
 	"\x0fkeep_deletes_ms\x18\x0e \x01(\x04R\rkeepDeletesMs\x12\x1f\n" +
 	"\bcompress\x18\x13 \x01(\bH\x01R\bcompress\x88\x01\x01\x12'\n" +
-	"\x05homes\x18\x14 \x03(\v2\x11.latitude.v1.HomeR\x05homesB\x11\n" +
+	"\x05homes\x18\x14 \x03(\v2\x11.latitude.v1.HomeR\x05homes\x12$\n" +
+	"\x0emax_size_bytes\x18\x15 \x01(\x04R\fmaxSizeBytesB\x11\n" +
 	"\x0f_follow_readersB\v\n" +
 	"\t_compress\"N\n" +
 	"\x13CreateKeyspaceReply\x127\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x1b.latitude.v1.KeyspaceStatusR\bkeyspace\"\x16\n" +
 	"\x14ListKeyspacesRequest\"O\n" +
 	"\x12ListKeyspacesReply\x129\n" +
-	"\tkeyspaces\x18\x01 \x03(\v2\x1b.latitude.v1.KeyspaceStatusR\tkeyspaces\"\xd1\x04\n" +
+	"\tkeyspaces\x18\x01 \x03(\v2\x1b.latitude.v1.KeyspaceStatusR\tkeyspaces\"\xaa\x05\n" +
 	"\x0eKeyspaceStatus\x12\x1f\n" +
 	"\vkeyspace_id\x18\x01 \x01(\rR\n" +
 	"keyspaceId\x12\x12\n" +
@@ -9329,8 +9368,12 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0edefault_ttl_ms\x18\f \x01(\x04R\fdefaultTtlMs\x12'\n" +
 	"\x0fgroup_separator\x18\r \x01(\fR\x0egroupSeparator\x12&\n" +
 	"\x0fkeep_deletes_ms\x18\x0e \x01(\x04R\rkeepDeletesMs\x12\x1f\n" +
-	"\bcompress\x18\x13 \x01(\bH\x00R\bcompress\x88\x01\x01B\v\n" +
-	"\t_compress\")\n" +
+	"\bcompress\x18\x13 \x01(\bH\x00R\bcompress\x88\x01\x01\x12$\n" +
+	"\x0emax_size_bytes\x18\x15 \x01(\x04R\fmaxSizeBytes\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\x16 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01B\v\n" +
+	"\t_compressB\r\n" +
+	"\v_size_bytes\")\n" +
 	"\x13DropKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"4\n" +
 	"\x11DropKeyspaceReply\x12\x1f\n" +
@@ -9532,7 +9575,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12.\n" +
 	"\x06wanted\x18\x02 \x01(\x0e2\x16.latitude.v1.NodeStateR\x06wanted\";\n" +
 	"\fSetNodeReply\x12+\n" +
-	"\x04node\x18\x01 \x01(\v2\x17.latitude.v1.NodeStatusR\x04node\"\x8e\x04\n" +
+	"\x04node\x18\x01 \x01(\v2\x17.latitude.v1.NodeStatusR\x04node\"\xcc\x04\n" +
 	"\x14AlterKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x05place\x18\x02 \x01(\v2\x16.latitude.v1.PlacementH\x00R\x05place\x88\x01\x01\x127\n" +
@@ -9543,13 +9586,15 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0efollow_readers\x18\a \x01(\bH\x02R\rfollowReaders\x88\x01\x01\x12)\n" +
 	"\x0edefault_ttl_ms\x18\f \x01(\x04H\x03R\fdefaultTtlMs\x88\x01\x01\x12+\n" +
 	"\x0fkeep_deletes_ms\x18\r \x01(\x04H\x04R\rkeepDeletesMs\x88\x01\x01\x12\x1f\n" +
-	"\bcompress\x18\x13 \x01(\bH\x05R\bcompress\x88\x01\x01B\b\n" +
+	"\bcompress\x18\x13 \x01(\bH\x05R\bcompress\x88\x01\x01\x12)\n" +
+	"\x0emax_size_bytes\x18\x15 \x01(\x04H\x06R\fmaxSizeBytes\x88\x01\x01B\b\n" +
 	"\x06_placeB\v\n" +
 	"\t_learnersB\x11\n" +
 	"\x0f_follow_readersB\x11\n" +
 	"\x0f_default_ttl_msB\x12\n" +
 	"\x10_keep_deletes_msB\v\n" +
-	"\t_compress\"B\n" +
+	"\t_compressB\x11\n" +
+	"\x0f_max_size_bytes\"B\n" +
 	"\tPlacement\x125\n" +
 	"\aregions\x18\x01 \x03(\v2\x1b.latitude.v1.RegionReplicasR\aregions\"M\n" +
 	"\x12AlterKeyspaceReply\x127\n" +

@@ -292,6 +292,8 @@ type Command struct {
 	// chooses a moment. The level must be strict or sequential, and the same for all reads of the moment. Not with
 	// `accept`, `max_staleness_ms`, `full_page`, `snapshot` or other operations.
 	Moment []byte `protobuf:"bytes,61,opt,name=moment,proto3,oneof" json:"moment,omitempty"`
+	// Adds `stages` to a short receipt. Unlike a full receipt, this never makes the node read more.
+	ReportStages bool `protobuf:"varint,62,opt,name=report_stages,json=reportStages,proto3" json:"report_stages,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*Command_Get
@@ -506,6 +508,13 @@ func (x *Command) GetMoment() []byte {
 		return x.Moment
 	}
 	return nil
+}
+
+func (x *Command) GetReportStages() bool {
+	if x != nil {
+		return x.ReportStages
+	}
+	return false
 }
 
 func (x *Command) GetOperation() isCommand_Operation {
@@ -6373,7 +6382,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xfe\x0f\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xa3\x10\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6403,7 +6412,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"slot_reset\x18& \x01(\bR\tslotReset\x12\x14\n" +
 	"\x05relay\x18- \x01(\bR\x05relay\x12 \n" +
 	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
-	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12$\n" +
+	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12#\n" +
+	"\rreport_stages\x18> \x01(\bR\freportStages\x12$\n" +
 	"\x03get\x18\x10 \x01(\v2\x10.latitude.v1.GetH\x00R\x03get\x12$\n" +
 	"\x03put\x18\x11 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
 	"\x06delete\x18\x12 \x01(\v2\x13.latitude.v1.DeleteH\x00R\x06delete\x12D\n" +

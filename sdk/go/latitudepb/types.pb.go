@@ -670,7 +670,9 @@ type Receipt struct {
 	Superseded bool `protobuf:"varint,24,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// For a causal get, the last commit timestamp at which the Raft log may have changed the key, also if the key
 	// does not exist. Two gets with equal `changed` and `unfolded` have read the same writes.
-	Changed       uint64 `protobuf:"fixed64,25,opt,name=changed,proto3" json:"changed,omitempty"`
+	Changed uint64 `protobuf:"fixed64,25,opt,name=changed,proto3" json:"changed,omitempty"`
+	// The time of each stage. A short receipt has it with Command.report_stages. Nodes up to 0.4.0 omit it.
+	Stages        *Stages `protobuf:"bytes,26,opt,name=stages,proto3" json:"stages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -880,6 +882,123 @@ func (x *Receipt) GetChanged() uint64 {
 	return 0
 }
 
+func (x *Receipt) GetStages() *Stages {
+	if x != nil {
+		return x.Stages
+	}
+	return nil
+}
+
+// The time that a request waited in each stage, in microseconds. The sum is the time from its arrival at the first
+// node to that node's reply.
+type Stages struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Earlier requests, or a limit.
+	QueueUs uint64 `protobuf:"varint,1,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`
+	// Another node, except for the time that it reports in other stages.
+	ForwardUs uint64 `protobuf:"varint,2,opt,name=forward_us,json=forwardUs,proto3" json:"forward_us,omitempty"`
+	// The arrival of an earlier write, or the end of a transaction.
+	DependencyUs uint64 `protobuf:"varint,3,opt,name=dependency_us,json=dependencyUs,proto3" json:"dependency_us,omitempty"`
+	// The acknowledgements of other replicas, or an election.
+	QuorumUs uint64 `protobuf:"varint,4,opt,name=quorum_us,json=quorumUs,proto3" json:"quorum_us,omitempty"`
+	// The sync of a write to the disk.
+	SyncUs uint64 `protobuf:"varint,5,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`
+	// The application of the log.
+	ApplyUs uint64 `protobuf:"varint,6,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"`
+	// Rows that are not cached, or an aggregate.
+	DiskUs uint64 `protobuf:"varint,7,opt,name=disk_us,json=diskUs,proto3" json:"disk_us,omitempty"`
+	// Anything else, mostly the CPU.
+	OtherUs       uint64 `protobuf:"varint,8,opt,name=other_us,json=otherUs,proto3" json:"other_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stages) Reset() {
+	*x = Stages{}
+	mi := &file_latitude_v1_types_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stages) ProtoMessage() {}
+
+func (x *Stages) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_types_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stages.ProtoReflect.Descriptor instead.
+func (*Stages) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Stages) GetQueueUs() uint64 {
+	if x != nil {
+		return x.QueueUs
+	}
+	return 0
+}
+
+func (x *Stages) GetForwardUs() uint64 {
+	if x != nil {
+		return x.ForwardUs
+	}
+	return 0
+}
+
+func (x *Stages) GetDependencyUs() uint64 {
+	if x != nil {
+		return x.DependencyUs
+	}
+	return 0
+}
+
+func (x *Stages) GetQuorumUs() uint64 {
+	if x != nil {
+		return x.QuorumUs
+	}
+	return 0
+}
+
+func (x *Stages) GetSyncUs() uint64 {
+	if x != nil {
+		return x.SyncUs
+	}
+	return 0
+}
+
+func (x *Stages) GetApplyUs() uint64 {
+	if x != nil {
+		return x.ApplyUs
+	}
+	return 0
+}
+
+func (x *Stages) GetDiskUs() uint64 {
+	if x != nil {
+		return x.DiskUs
+	}
+	return 0
+}
+
+func (x *Stages) GetOtherUs() uint64 {
+	if x != nil {
+		return x.OtherUs
+	}
+	return 0
+}
+
 // A sealed origin: a node that has stopped accepting local writes for a range.
 type Capped struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -892,7 +1011,7 @@ type Capped struct {
 
 func (x *Capped) Reset() {
 	*x = Capped{}
-	mi := &file_latitude_v1_types_proto_msgTypes[4]
+	mi := &file_latitude_v1_types_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -904,7 +1023,7 @@ func (x *Capped) String() string {
 func (*Capped) ProtoMessage() {}
 
 func (x *Capped) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[4]
+	mi := &file_latitude_v1_types_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -917,7 +1036,7 @@ func (x *Capped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capped.ProtoReflect.Descriptor instead.
 func (*Capped) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{4}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Capped) GetNode() uint32 {
@@ -948,7 +1067,7 @@ type Unfolded struct {
 
 func (x *Unfolded) Reset() {
 	*x = Unfolded{}
-	mi := &file_latitude_v1_types_proto_msgTypes[5]
+	mi := &file_latitude_v1_types_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1079,7 @@ func (x *Unfolded) String() string {
 func (*Unfolded) ProtoMessage() {}
 
 func (x *Unfolded) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[5]
+	mi := &file_latitude_v1_types_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1092,7 @@ func (x *Unfolded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unfolded.ProtoReflect.Descriptor instead.
 func (*Unfolded) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{5}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Unfolded) GetNode() uint32 {
@@ -1008,7 +1127,7 @@ type LeaderHint struct {
 
 func (x *LeaderHint) Reset() {
 	*x = LeaderHint{}
-	mi := &file_latitude_v1_types_proto_msgTypes[6]
+	mi := &file_latitude_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1139,7 @@ func (x *LeaderHint) String() string {
 func (*LeaderHint) ProtoMessage() {}
 
 func (x *LeaderHint) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[6]
+	mi := &file_latitude_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1152,7 @@ func (x *LeaderHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderHint.ProtoReflect.Descriptor instead.
 func (*LeaderHint) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LeaderHint) GetRangeId() uint64 {
@@ -1064,7 +1183,7 @@ type MissingQuorum struct {
 
 func (x *MissingQuorum) Reset() {
 	*x = MissingQuorum{}
-	mi := &file_latitude_v1_types_proto_msgTypes[7]
+	mi := &file_latitude_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1195,7 @@ func (x *MissingQuorum) String() string {
 func (*MissingQuorum) ProtoMessage() {}
 
 func (x *MissingQuorum) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[7]
+	mi := &file_latitude_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1208,7 @@ func (x *MissingQuorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingQuorum.ProtoReflect.Descriptor instead.
 func (*MissingQuorum) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MissingQuorum) GetRangeId() uint64 {
@@ -1139,7 +1258,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_latitude_v1_types_proto_msgTypes[8]
+	mi := &file_latitude_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1151,7 +1270,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[8]
+	mi := &file_latitude_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1164,7 +1283,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Error) GetCode() int32 {
@@ -1230,7 +1349,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_latitude_v1_types_proto_msgTypes[9]
+	mi := &file_latitude_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +1361,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_types_proto_msgTypes[9]
+	mi := &file_latitude_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +1374,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_latitude_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Rate) GetCount() uint64 {
@@ -1297,7 +1416,7 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\x06writer\"7\n" +
 	"\vLogPosition\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xa9\a\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xd6\a\n" +
 	"\aReceipt\x123\n" +
 	"\vlevel_asked\x18\x01 \x01(\x0e2\x12.latitude.v1.LevelR\n" +
 	"levelAsked\x123\n" +
@@ -1333,8 +1452,19 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"superseded\x18\x18 \x01(\bR\n" +
 	"superseded\x12\x18\n" +
-	"\achanged\x18\x19 \x01(\x06R\achangedB\x0f\n" +
-	"\r_staleness_ms\"0\n" +
+	"\achanged\x18\x19 \x01(\x06R\achanged\x12+\n" +
+	"\x06stages\x18\x1a \x01(\v2\x13.latitude.v1.StagesR\x06stagesB\x0f\n" +
+	"\r_staleness_ms\"\xec\x01\n" +
+	"\x06Stages\x12\x19\n" +
+	"\bqueue_us\x18\x01 \x01(\x04R\aqueueUs\x12\x1d\n" +
+	"\n" +
+	"forward_us\x18\x02 \x01(\x04R\tforwardUs\x12#\n" +
+	"\rdependency_us\x18\x03 \x01(\x04R\fdependencyUs\x12\x1b\n" +
+	"\tquorum_us\x18\x04 \x01(\x04R\bquorumUs\x12\x17\n" +
+	"\async_us\x18\x05 \x01(\x04R\x06syncUs\x12\x19\n" +
+	"\bapply_us\x18\x06 \x01(\x04R\aapplyUs\x12\x17\n" +
+	"\adisk_us\x18\a \x01(\x04R\x06diskUs\x12\x19\n" +
+	"\bother_us\x18\b \x01(\x04R\aotherUs\"0\n" +
 	"\x06Capped\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x06R\x04last\"N\n" +
@@ -1409,7 +1539,7 @@ func file_latitude_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_latitude_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_latitude_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_latitude_v1_types_proto_goTypes = []any{
 	(Level)(0),            // 0: latitude.v1.Level
 	(ReceiptDetail)(0),    // 1: latitude.v1.ReceiptDetail
@@ -1421,12 +1551,13 @@ var file_latitude_v1_types_proto_goTypes = []any{
 	(*Version)(nil),       // 7: latitude.v1.Version
 	(*LogPosition)(nil),   // 8: latitude.v1.LogPosition
 	(*Receipt)(nil),       // 9: latitude.v1.Receipt
-	(*Capped)(nil),        // 10: latitude.v1.Capped
-	(*Unfolded)(nil),      // 11: latitude.v1.Unfolded
-	(*LeaderHint)(nil),    // 12: latitude.v1.LeaderHint
-	(*MissingQuorum)(nil), // 13: latitude.v1.MissingQuorum
-	(*Error)(nil),         // 14: latitude.v1.Error
-	(*Rate)(nil),          // 15: latitude.v1.Rate
+	(*Stages)(nil),        // 10: latitude.v1.Stages
+	(*Capped)(nil),        // 11: latitude.v1.Capped
+	(*Unfolded)(nil),      // 12: latitude.v1.Unfolded
+	(*LeaderHint)(nil),    // 13: latitude.v1.LeaderHint
+	(*MissingQuorum)(nil), // 14: latitude.v1.MissingQuorum
+	(*Error)(nil),         // 15: latitude.v1.Error
+	(*Rate)(nil),          // 16: latitude.v1.Rate
 }
 var file_latitude_v1_types_proto_depIdxs = []int32{
 	0,  // 0: latitude.v1.Receipt.level_asked:type_name -> latitude.v1.Level
@@ -1436,16 +1567,17 @@ var file_latitude_v1_types_proto_depIdxs = []int32{
 	8,  // 4: latitude.v1.Receipt.log:type_name -> latitude.v1.LogPosition
 	3,  // 5: latitude.v1.Receipt.proof:type_name -> latitude.v1.Proof
 	4,  // 6: latitude.v1.Receipt.duplicate:type_name -> latitude.v1.Duplicate
-	11, // 7: latitude.v1.Receipt.unfolded:type_name -> latitude.v1.Unfolded
-	10, // 8: latitude.v1.Receipt.capped:type_name -> latitude.v1.Capped
-	5,  // 9: latitude.v1.Error.outcome:type_name -> latitude.v1.Outcome
-	12, // 10: latitude.v1.Error.leader:type_name -> latitude.v1.LeaderHint
-	13, // 11: latitude.v1.Error.missing_quorum:type_name -> latitude.v1.MissingQuorum
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	12, // 7: latitude.v1.Receipt.unfolded:type_name -> latitude.v1.Unfolded
+	11, // 8: latitude.v1.Receipt.capped:type_name -> latitude.v1.Capped
+	10, // 9: latitude.v1.Receipt.stages:type_name -> latitude.v1.Stages
+	5,  // 10: latitude.v1.Error.outcome:type_name -> latitude.v1.Outcome
+	13, // 11: latitude.v1.Error.leader:type_name -> latitude.v1.LeaderHint
+	14, // 12: latitude.v1.Error.missing_quorum:type_name -> latitude.v1.MissingQuorum
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_types_proto_init() }
@@ -1464,7 +1596,7 @@ func file_latitude_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_types_proto_rawDesc), len(file_latitude_v1_types_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

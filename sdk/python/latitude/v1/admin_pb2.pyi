@@ -73,13 +73,14 @@ class AlterKeyspaceReply(_message.Message):
     def __init__(self, keyspace: _Optional[_Union[KeyspaceStatus, _Mapping]] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "keep_deletes_ms", "learners", "name", "place", "prefer", "value_len_max"]
+    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "keep_deletes_ms", "learners", "max_size_bytes", "name", "place", "prefer", "value_len_max"]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_READERS_FIELD_NUMBER: _ClassVar[int]
     KEEP_DELETES_MS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
+    MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PLACE_FIELD_NUMBER: _ClassVar[int]
     PREFER_FIELD_NUMBER: _ClassVar[int]
@@ -90,11 +91,12 @@ class AlterKeyspaceRequest(_message.Message):
     follow_readers: bool
     keep_deletes_ms: int
     learners: Placement
+    max_size_bytes: int
     name: str
     place: Placement
     prefer: str
     value_len_max: int
-    def __init__(self, name: _Optional[str] = ..., place: _Optional[_Union[Placement, _Mapping]] = ..., learners: _Optional[_Union[Placement, _Mapping]] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., place: _Optional[_Union[Placement, _Mapping]] = ..., learners: _Optional[_Union[Placement, _Mapping]] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ..., max_size_bytes: _Optional[int] = ...) -> None: ...
 
 class ApplyRecoveryReply(_message.Message):
     __slots__ = []
@@ -259,7 +261,7 @@ class CreateKeyspaceReply(_message.Message):
     def __init__(self, keyspace: _Optional[_Union[KeyspaceStatus, _Mapping]] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "group_separator", "homes", "keep_deletes_ms", "learners", "log_only", "name", "place", "prefer", "ranges", "split_at", "type", "value_len_max"]
+    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "group_separator", "homes", "keep_deletes_ms", "learners", "log_only", "max_size_bytes", "name", "place", "prefer", "ranges", "split_at", "type", "value_len_max"]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -269,6 +271,7 @@ class CreateKeyspaceRequest(_message.Message):
     KEEP_DELETES_MS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
     LOG_ONLY_FIELD_NUMBER: _ClassVar[int]
+    MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PLACE_FIELD_NUMBER: _ClassVar[int]
     PREFER_FIELD_NUMBER: _ClassVar[int]
@@ -285,6 +288,7 @@ class CreateKeyspaceRequest(_message.Message):
     keep_deletes_ms: int
     learners: _containers.RepeatedCompositeFieldContainer[RegionReplicas]
     log_only: bool
+    max_size_bytes: int
     name: str
     place: _containers.RepeatedCompositeFieldContainer[RegionReplicas]
     prefer: str
@@ -292,7 +296,7 @@ class CreateKeyspaceRequest(_message.Message):
     split_at: _containers.RepeatedScalarFieldContainer[bytes]
     type: ValueType
     value_len_max: int
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., split_at: _Optional[_Iterable[bytes]] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: bool = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., split_at: _Optional[_Iterable[bytes]] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: bool = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., max_size_bytes: _Optional[int] = ...) -> None: ...
 
 class DiagnoseReply(_message.Message):
     __slots__ = ["config", "metrics", "settings", "status"]
@@ -527,7 +531,7 @@ class KeyspaceLoad(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., bytes: _Optional[int] = ..., served: _Optional[_Union[Rates, _Mapping]] = ...) -> None: ...
 
 class KeyspaceStatus(_message.Message):
-    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "group_separator", "keep_deletes_ms", "keyspace_id", "learners", "log_only", "name", "place", "prefer", "ranges", "type", "value_len_max"]
+    __slots__ = ["compress", "default_level", "default_ttl_ms", "follow_readers", "group_separator", "keep_deletes_ms", "keyspace_id", "learners", "log_only", "max_size_bytes", "name", "place", "prefer", "ranges", "size_bytes", "type", "value_len_max"]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -537,10 +541,12 @@ class KeyspaceStatus(_message.Message):
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
     LOG_ONLY_FIELD_NUMBER: _ClassVar[int]
+    MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PLACE_FIELD_NUMBER: _ClassVar[int]
     PREFER_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     VALUE_LEN_MAX_FIELD_NUMBER: _ClassVar[int]
     compress: bool
@@ -552,13 +558,15 @@ class KeyspaceStatus(_message.Message):
     keyspace_id: int
     learners: _containers.RepeatedCompositeFieldContainer[RegionReplicas]
     log_only: bool
+    max_size_bytes: int
     name: str
     place: _containers.RepeatedCompositeFieldContainer[RegionReplicas]
     prefer: str
     ranges: int
+    size_bytes: int
     type: ValueType
     value_len_max: int
-    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: bool = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ...) -> None: ...
+    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: bool = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: bool = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: bool = ..., max_size_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class Latencies(_message.Message):
     __slots__ = ["buckets", "level", "writes"]

@@ -108,7 +108,7 @@ class Rate(_message.Message):
     def __init__(self, count: _Optional[int] = ..., period_ms: _Optional[int] = ..., burst: _Optional[int] = ...) -> None: ...
 
 class Receipt(_message.Message):
-    __slots__ = ["as_of", "capped", "changed", "closed", "covers_session", "duplicate", "durable_on", "fallback_reason", "keyspace_id", "level_asked", "level_given", "log", "node", "not_closed", "proof", "range_epoch", "range_id", "region", "retry_safe", "role", "server_us", "staleness_ms", "superseded", "unfolded", "version"]
+    __slots__ = ["as_of", "capped", "changed", "closed", "covers_session", "duplicate", "durable_on", "fallback_reason", "keyspace_id", "level_asked", "level_given", "log", "node", "not_closed", "proof", "range_epoch", "range_id", "region", "retry_safe", "role", "server_us", "stages", "staleness_ms", "superseded", "unfolded", "version"]
     AS_OF_FIELD_NUMBER: _ClassVar[int]
     CAPPED_FIELD_NUMBER: _ClassVar[int]
     CHANGED_FIELD_NUMBER: _ClassVar[int]
@@ -130,6 +130,7 @@ class Receipt(_message.Message):
     RETRY_SAFE_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     SERVER_US_FIELD_NUMBER: _ClassVar[int]
+    STAGES_FIELD_NUMBER: _ClassVar[int]
     STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     UNFOLDED_FIELD_NUMBER: _ClassVar[int]
@@ -155,11 +156,32 @@ class Receipt(_message.Message):
     retry_safe: bool
     role: Role
     server_us: int
+    stages: Stages
     staleness_ms: int
     superseded: bool
     unfolded: _containers.RepeatedCompositeFieldContainer[Unfolded]
     version: Version
-    def __init__(self, level_asked: _Optional[_Union[Level, str]] = ..., level_given: _Optional[_Union[Level, str]] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., role: _Optional[_Union[Role, str]] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., version: _Optional[_Union[Version, _Mapping]] = ..., log: _Optional[_Union[LogPosition, _Mapping]] = ..., as_of: _Optional[int] = ..., proof: _Optional[_Union[Proof, str]] = ..., duplicate: _Optional[_Union[Duplicate, str]] = ..., durable_on: _Optional[_Iterable[int]] = ..., retry_safe: bool = ..., staleness_ms: _Optional[int] = ..., covers_session: bool = ..., not_closed: bool = ..., server_us: _Optional[int] = ..., fallback_reason: _Optional[str] = ..., closed: _Optional[int] = ..., unfolded: _Optional[_Iterable[_Union[Unfolded, _Mapping]]] = ..., capped: _Optional[_Iterable[_Union[Capped, _Mapping]]] = ..., superseded: bool = ..., changed: _Optional[int] = ...) -> None: ...
+    def __init__(self, level_asked: _Optional[_Union[Level, str]] = ..., level_given: _Optional[_Union[Level, str]] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., role: _Optional[_Union[Role, str]] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., version: _Optional[_Union[Version, _Mapping]] = ..., log: _Optional[_Union[LogPosition, _Mapping]] = ..., as_of: _Optional[int] = ..., proof: _Optional[_Union[Proof, str]] = ..., duplicate: _Optional[_Union[Duplicate, str]] = ..., durable_on: _Optional[_Iterable[int]] = ..., retry_safe: bool = ..., staleness_ms: _Optional[int] = ..., covers_session: bool = ..., not_closed: bool = ..., server_us: _Optional[int] = ..., fallback_reason: _Optional[str] = ..., closed: _Optional[int] = ..., unfolded: _Optional[_Iterable[_Union[Unfolded, _Mapping]]] = ..., capped: _Optional[_Iterable[_Union[Capped, _Mapping]]] = ..., superseded: bool = ..., changed: _Optional[int] = ..., stages: _Optional[_Union[Stages, _Mapping]] = ...) -> None: ...
+
+class Stages(_message.Message):
+    __slots__ = ["apply_us", "dependency_us", "disk_us", "forward_us", "other_us", "queue_us", "quorum_us", "sync_us"]
+    APPLY_US_FIELD_NUMBER: _ClassVar[int]
+    DEPENDENCY_US_FIELD_NUMBER: _ClassVar[int]
+    DISK_US_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_US_FIELD_NUMBER: _ClassVar[int]
+    OTHER_US_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_US_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_US_FIELD_NUMBER: _ClassVar[int]
+    SYNC_US_FIELD_NUMBER: _ClassVar[int]
+    apply_us: int
+    dependency_us: int
+    disk_us: int
+    forward_us: int
+    other_us: int
+    queue_us: int
+    quorum_us: int
+    sync_us: int
+    def __init__(self, queue_us: _Optional[int] = ..., forward_us: _Optional[int] = ..., dependency_us: _Optional[int] = ..., quorum_us: _Optional[int] = ..., sync_us: _Optional[int] = ..., apply_us: _Optional[int] = ..., disk_us: _Optional[int] = ..., other_us: _Optional[int] = ...) -> None: ...
 
 class Unfolded(_message.Message):
     __slots__ = ["count", "highest", "node"]

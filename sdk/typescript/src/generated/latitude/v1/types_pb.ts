@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file latitude/v1/types.proto.
  */
 export const file_latitude_v1_types: GenFile = /*@__PURE__*/
-  fileDesc("ChdsYXRpdHVkZS92MS90eXBlcy5wcm90bxILbGF0aXR1ZGUudjEiVgoLT3BlcmF0aW9uSWQSDQoFYmlydGgYASABKAYSDgoGY2xpZW50GAIgASgMEhAKCHNlcXVlbmNlGAMgASgEEhYKDmFuc3dlcmVkX2JlbG93GAQgASgEIlUKB1ZlcnNpb24SDAoEdGltZRgBIAEoBhIOCgRub2RlGAIgASgNSAASEAoGY2xpZW50GAMgASgMSAASEAoIc2VxdWVuY2UYBCABKARCCAoGd3JpdGVyIioKC0xvZ1Bvc2l0aW9uEgwKBHRlcm0YASABKAQSDQoFaW5kZXgYAiABKAQisAUKB1JlY2VpcHQSJwoLbGV2ZWxfYXNrZWQYASABKA4yEi5sYXRpdHVkZS52MS5MZXZlbBInCgtsZXZlbF9naXZlbhgCIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEgwKBG5vZGUYAyABKA0SDgoGcmVnaW9uGAQgASgJEh8KBHJvbGUYBSABKA4yES5sYXRpdHVkZS52MS5Sb2xlEhAKCHJhbmdlX2lkGAYgASgEEhMKC3JhbmdlX2Vwb2NoGAcgASgNEhMKC2tleXNwYWNlX2lkGAggASgNEiUKB3ZlcnNpb24YCSABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiUKA2xvZxgKIAEoCzIYLmxhdGl0dWRlLnYxLkxvZ1Bvc2l0aW9uEg0KBWFzX29mGAsgASgGEiEKBXByb29mGAwgASgOMhIubGF0aXR1ZGUudjEuUHJvb2YSKQoJZHVwbGljYXRlGA0gASgOMhYubGF0aXR1ZGUudjEuRHVwbGljYXRlEhIKCmR1cmFibGVfb24YDiADKA0SEgoKcmV0cnlfc2FmZRgPIAEoCBIZCgxzdGFsZW5lc3NfbXMYECABKARIAIgBARIWCg5jb3ZlcnNfc2Vzc2lvbhgRIAEoCBISCgpub3RfY2xvc2VkGBIgASgIEhEKCXNlcnZlcl91cxgTIAEoBBIXCg9mYWxsYmFja19yZWFzb24YFCABKAkSDgoGY2xvc2VkGBUgASgGEicKCHVuZm9sZGVkGBYgAygLMhUubGF0aXR1ZGUudjEuVW5mb2xkZWQSIwoGY2FwcGVkGBcgAygLMhMubGF0aXR1ZGUudjEuQ2FwcGVkEhIKCnN1cGVyc2VkZWQYGCABKAgSDwoHY2hhbmdlZBgZIAEoBkIPCg1fc3RhbGVuZXNzX21zIiQKBkNhcHBlZBIMCgRub2RlGAEgASgNEgwKBGxhc3QYAiABKAYiOAoIVW5mb2xkZWQSDAoEbm9kZRgBIAEoDRINCgVjb3VudBgCIAEoBBIPCgdoaWdoZXN0GAMgASgGIiwKCkxlYWRlckhpbnQSEAoIcmFuZ2VfaWQYASABKAQSDAoEbm9kZRgCIAEoDSJHCg1NaXNzaW5nUXVvcnVtEhAKCHJhbmdlX2lkGAEgASgEEg4KBm5lZWRlZBgCIAEoDRIUCgxzaWxlbnRfbm9kZXMYAyADKA0i0gEKBUVycm9yEgwKBGNvZGUYASABKAUSDgoGcmVhc29uGAIgASgJEg8KB21lc3NhZ2UYAyABKAkSJQoHb3V0Y29tZRgEIAEoDjIULmxhdGl0dWRlLnYxLk91dGNvbWUSFgoOcmV0cnlfYWZ0ZXJfbXMYBSABKA0SJwoGbGVhZGVyGAYgASgLMhcubGF0aXR1ZGUudjEuTGVhZGVySGludBIyCg5taXNzaW5nX3F1b3J1bRgHIAEoCzIaLmxhdGl0dWRlLnYxLk1pc3NpbmdRdW9ydW0iNwoEUmF0ZRINCgVjb3VudBgBIAEoBBIRCglwZXJpb2RfbXMYAiABKA0SDQoFYnVyc3QYAyABKAQqbAoFTGV2ZWwSFQoRTEVWRUxfVU5TUEVDSUZJRUQQABIQCgxMRVZFTF9TVFJJQ1QQARIUChBMRVZFTF9TRVFVRU5USUFMEAISEAoMTEVWRUxfQ0FVU0FMEAMSEgoOTEVWRUxfRVZFTlRVQUwQBCp7Cg1SZWNlaXB0RGV0YWlsEh4KGlJFQ0VJUFRfREVUQUlMX1VOU1BFQ0lGSUVEEAASFwoTUkVDRUlQVF9ERVRBSUxfTk9ORRABEhgKFFJFQ0VJUFRfREVUQUlMX1NIT1JUEAISFwoTUkVDRUlQVF9ERVRBSUxfRlVMTBADKlIKBFJvbGUSFAoQUk9MRV9VTlNQRUNJRklFRBAAEg8KC1JPTEVfTEVBREVSEAESEQoNUk9MRV9GT0xMT1dFUhACEhAKDFJPTEVfTEVBUk5FUhADKpoBCgVQcm9vZhIVChFQUk9PRl9VTlNQRUNJRklFRBAAEhMKD1BST09GX0NPTU1JVFRFRBABEhQKEFBST09GX1JFQURfSU5ERVgQAhIPCgtQUk9PRl9MRUFTRRADEhUKEVBST09GX0NMT1NFRF9USU1FEAQSFAoQUFJPT0ZfV0FURVJNQVJLUxAFEhEKDVBST09GX0RVUkFCTEUQBipiCglEdXBsaWNhdGUSGQoVRFVQTElDQVRFX1VOU1BFQ0lGSUVEEAASEAoMRFVQTElDQVRFX05PEAESEQoNRFVQTElDQVRFX1lFUxACEhUKEURVUExJQ0FURV9VTktOT1dOEAMqUAoHT3V0Y29tZRIXChNPVVRDT01FX1VOU1BFQ0lGSUVEEAASFwoTT1VUQ09NRV9OT1RfQVBQTElFRBABEhMKD09VVENPTUVfVU5LTk9XThACYgZwcm90bzM");
+  fileDesc("ChdsYXRpdHVkZS92MS90eXBlcy5wcm90bxILbGF0aXR1ZGUudjEiVgoLT3BlcmF0aW9uSWQSDQoFYmlydGgYASABKAYSDgoGY2xpZW50GAIgASgMEhAKCHNlcXVlbmNlGAMgASgEEhYKDmFuc3dlcmVkX2JlbG93GAQgASgEIlUKB1ZlcnNpb24SDAoEdGltZRgBIAEoBhIOCgRub2RlGAIgASgNSAASEAoGY2xpZW50GAMgASgMSAASEAoIc2VxdWVuY2UYBCABKARCCAoGd3JpdGVyIioKC0xvZ1Bvc2l0aW9uEgwKBHRlcm0YASABKAQSDQoFaW5kZXgYAiABKAQi1QUKB1JlY2VpcHQSJwoLbGV2ZWxfYXNrZWQYASABKA4yEi5sYXRpdHVkZS52MS5MZXZlbBInCgtsZXZlbF9naXZlbhgCIAEoDjISLmxhdGl0dWRlLnYxLkxldmVsEgwKBG5vZGUYAyABKA0SDgoGcmVnaW9uGAQgASgJEh8KBHJvbGUYBSABKA4yES5sYXRpdHVkZS52MS5Sb2xlEhAKCHJhbmdlX2lkGAYgASgEEhMKC3JhbmdlX2Vwb2NoGAcgASgNEhMKC2tleXNwYWNlX2lkGAggASgNEiUKB3ZlcnNpb24YCSABKAsyFC5sYXRpdHVkZS52MS5WZXJzaW9uEiUKA2xvZxgKIAEoCzIYLmxhdGl0dWRlLnYxLkxvZ1Bvc2l0aW9uEg0KBWFzX29mGAsgASgGEiEKBXByb29mGAwgASgOMhIubGF0aXR1ZGUudjEuUHJvb2YSKQoJZHVwbGljYXRlGA0gASgOMhYubGF0aXR1ZGUudjEuRHVwbGljYXRlEhIKCmR1cmFibGVfb24YDiADKA0SEgoKcmV0cnlfc2FmZRgPIAEoCBIZCgxzdGFsZW5lc3NfbXMYECABKARIAIgBARIWCg5jb3ZlcnNfc2Vzc2lvbhgRIAEoCBISCgpub3RfY2xvc2VkGBIgASgIEhEKCXNlcnZlcl91cxgTIAEoBBIXCg9mYWxsYmFja19yZWFzb24YFCABKAkSDgoGY2xvc2VkGBUgASgGEicKCHVuZm9sZGVkGBYgAygLMhUubGF0aXR1ZGUudjEuVW5mb2xkZWQSIwoGY2FwcGVkGBcgAygLMhMubGF0aXR1ZGUudjEuQ2FwcGVkEhIKCnN1cGVyc2VkZWQYGCABKAgSDwoHY2hhbmdlZBgZIAEoBhIjCgZzdGFnZXMYGiABKAsyEy5sYXRpdHVkZS52MS5TdGFnZXNCDwoNX3N0YWxlbmVzc19tcyKeAQoGU3RhZ2VzEhAKCHF1ZXVlX3VzGAEgASgEEhIKCmZvcndhcmRfdXMYAiABKAQSFQoNZGVwZW5kZW5jeV91cxgDIAEoBBIRCglxdW9ydW1fdXMYBCABKAQSDwoHc3luY191cxgFIAEoBBIQCghhcHBseV91cxgGIAEoBBIPCgdkaXNrX3VzGAcgASgEEhAKCG90aGVyX3VzGAggASgEIiQKBkNhcHBlZBIMCgRub2RlGAEgASgNEgwKBGxhc3QYAiABKAYiOAoIVW5mb2xkZWQSDAoEbm9kZRgBIAEoDRINCgVjb3VudBgCIAEoBBIPCgdoaWdoZXN0GAMgASgGIiwKCkxlYWRlckhpbnQSEAoIcmFuZ2VfaWQYASABKAQSDAoEbm9kZRgCIAEoDSJHCg1NaXNzaW5nUXVvcnVtEhAKCHJhbmdlX2lkGAEgASgEEg4KBm5lZWRlZBgCIAEoDRIUCgxzaWxlbnRfbm9kZXMYAyADKA0i0gEKBUVycm9yEgwKBGNvZGUYASABKAUSDgoGcmVhc29uGAIgASgJEg8KB21lc3NhZ2UYAyABKAkSJQoHb3V0Y29tZRgEIAEoDjIULmxhdGl0dWRlLnYxLk91dGNvbWUSFgoOcmV0cnlfYWZ0ZXJfbXMYBSABKA0SJwoGbGVhZGVyGAYgASgLMhcubGF0aXR1ZGUudjEuTGVhZGVySGludBIyCg5taXNzaW5nX3F1b3J1bRgHIAEoCzIaLmxhdGl0dWRlLnYxLk1pc3NpbmdRdW9ydW0iNwoEUmF0ZRINCgVjb3VudBgBIAEoBBIRCglwZXJpb2RfbXMYAiABKA0SDQoFYnVyc3QYAyABKAQqbAoFTGV2ZWwSFQoRTEVWRUxfVU5TUEVDSUZJRUQQABIQCgxMRVZFTF9TVFJJQ1QQARIUChBMRVZFTF9TRVFVRU5USUFMEAISEAoMTEVWRUxfQ0FVU0FMEAMSEgoOTEVWRUxfRVZFTlRVQUwQBCp7Cg1SZWNlaXB0RGV0YWlsEh4KGlJFQ0VJUFRfREVUQUlMX1VOU1BFQ0lGSUVEEAASFwoTUkVDRUlQVF9ERVRBSUxfTk9ORRABEhgKFFJFQ0VJUFRfREVUQUlMX1NIT1JUEAISFwoTUkVDRUlQVF9ERVRBSUxfRlVMTBADKlIKBFJvbGUSFAoQUk9MRV9VTlNQRUNJRklFRBAAEg8KC1JPTEVfTEVBREVSEAESEQoNUk9MRV9GT0xMT1dFUhACEhAKDFJPTEVfTEVBUk5FUhADKpoBCgVQcm9vZhIVChFQUk9PRl9VTlNQRUNJRklFRBAAEhMKD1BST09GX0NPTU1JVFRFRBABEhQKEFBST09GX1JFQURfSU5ERVgQAhIPCgtQUk9PRl9MRUFTRRADEhUKEVBST09GX0NMT1NFRF9USU1FEAQSFAoQUFJPT0ZfV0FURVJNQVJLUxAFEhEKDVBST09GX0RVUkFCTEUQBipiCglEdXBsaWNhdGUSGQoVRFVQTElDQVRFX1VOU1BFQ0lGSUVEEAASEAoMRFVQTElDQVRFX05PEAESEQoNRFVQTElDQVRFX1lFUxACEhUKEURVUExJQ0FURV9VTktOT1dOEAMqUAoHT3V0Y29tZRIXChNPVVRDT01FX1VOU1BFQ0lGSUVEEAASFwoTT1VUQ09NRV9OT1RfQVBQTElFRBABEhMKD09VVENPTUVfVU5LTk9XThACYgZwcm90bzM");
 
 /**
  * The id of a write. The client chooses it once and sends it with every retry, so that the write takes effect
@@ -323,6 +323,13 @@ export type Receipt = Message<"latitude.v1.Receipt"> & {
    * @generated from field: fixed64 changed = 25;
    */
   changed: bigint;
+
+  /**
+   * The time of each stage. A short receipt has it with Command.report_stages. Nodes up to 0.4.0 omit it.
+   *
+   * @generated from field: latitude.v1.Stages stages = 26;
+   */
+  stages?: Stages | undefined;
 };
 
 /**
@@ -331,6 +338,77 @@ export type Receipt = Message<"latitude.v1.Receipt"> & {
  */
 export const ReceiptSchema: GenMessage<Receipt> = /*@__PURE__*/
   messageDesc(file_latitude_v1_types, 3);
+
+/**
+ * The time that a request waited in each stage, in microseconds. The sum is the time from its arrival at the first
+ * node to that node's reply.
+ *
+ * @generated from message latitude.v1.Stages
+ */
+export type Stages = Message<"latitude.v1.Stages"> & {
+  /**
+   * Earlier requests, or a limit.
+   *
+   * @generated from field: uint64 queue_us = 1;
+   */
+  queueUs: bigint;
+
+  /**
+   * Another node, except for the time that it reports in other stages.
+   *
+   * @generated from field: uint64 forward_us = 2;
+   */
+  forwardUs: bigint;
+
+  /**
+   * The arrival of an earlier write, or the end of a transaction.
+   *
+   * @generated from field: uint64 dependency_us = 3;
+   */
+  dependencyUs: bigint;
+
+  /**
+   * The acknowledgements of other replicas, or an election.
+   *
+   * @generated from field: uint64 quorum_us = 4;
+   */
+  quorumUs: bigint;
+
+  /**
+   * The sync of a write to the disk.
+   *
+   * @generated from field: uint64 sync_us = 5;
+   */
+  syncUs: bigint;
+
+  /**
+   * The application of the log.
+   *
+   * @generated from field: uint64 apply_us = 6;
+   */
+  applyUs: bigint;
+
+  /**
+   * Rows that are not cached, or an aggregate.
+   *
+   * @generated from field: uint64 disk_us = 7;
+   */
+  diskUs: bigint;
+
+  /**
+   * Anything else, mostly the CPU.
+   *
+   * @generated from field: uint64 other_us = 8;
+   */
+  otherUs: bigint;
+};
+
+/**
+ * Describes the message latitude.v1.Stages.
+ * Use `create(StagesSchema)` to create a new message.
+ */
+export const StagesSchema: GenMessage<Stages> = /*@__PURE__*/
+  messageDesc(file_latitude_v1_types, 4);
 
 /**
  * A sealed origin: a node that has stopped accepting local writes for a range.
@@ -356,7 +434,7 @@ export type Capped = Message<"latitude.v1.Capped"> & {
  * Use `create(CappedSchema)` to create a new message.
  */
 export const CappedSchema: GenMessage<Capped> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 4);
+  messageDesc(file_latitude_v1_types, 5);
 
 /**
  * The local writes of one origin that are not in the Raft log yet.
@@ -389,7 +467,7 @@ export type Unfolded = Message<"latitude.v1.Unfolded"> & {
  * Use `create(UnfoldedSchema)` to create a new message.
  */
 export const UnfoldedSchema: GenMessage<Unfolded> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 5);
+  messageDesc(file_latitude_v1_types, 6);
 
 /**
  * The node that probably leads a range.
@@ -413,7 +491,7 @@ export type LeaderHint = Message<"latitude.v1.LeaderHint"> & {
  * Use `create(LeaderHintSchema)` to create a new message.
  */
 export const LeaderHintSchema: GenMessage<LeaderHint> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 6);
+  messageDesc(file_latitude_v1_types, 7);
 
 /**
  * The quorum that a request could not reach.
@@ -446,7 +524,7 @@ export type MissingQuorum = Message<"latitude.v1.MissingQuorum"> & {
  * Use `create(MissingQuorumSchema)` to create a new message.
  */
 export const MissingQuorumSchema: GenMessage<MissingQuorum> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 7);
+  messageDesc(file_latitude_v1_types, 8);
 
 /**
  * The error of a failed request. A unary call returns it in the details of the gRPC status. A Stream or a
@@ -512,7 +590,7 @@ export type Error = Message<"latitude.v1.Error"> & {
  * Use `create(ErrorSchema)` to create a new message.
  */
 export const ErrorSchema: GenMessage<Error> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 8);
+  messageDesc(file_latitude_v1_types, 9);
 
 /**
  * The rate of a token bucket: it gains `count` tokens in each period, and holds at most `burst`.
@@ -545,7 +623,7 @@ export type Rate = Message<"latitude.v1.Rate"> & {
  * Use `create(RateSchema)` to create a new message.
  */
 export const RateSchema: GenMessage<Rate> = /*@__PURE__*/
-  messageDesc(file_latitude_v1_types, 9);
+  messageDesc(file_latitude_v1_types, 10);
 
 /**
  * The consistency level of a request. Requests at different levels can use the same keys.
