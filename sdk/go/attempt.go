@@ -32,6 +32,7 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 	c.patience = max(c.patience, l.seen().patience())
 	c.timeout = c.timeoutAt(l, sent)
 	c.command.TimeoutMs = uint32(max(min(c.timeout, left).Milliseconds(), 1))
+	c.trace.onAttempt(l)
 	a, failure := l.send(c.command, c.session)
 	if failure != nil {
 		return nil, nil, failure

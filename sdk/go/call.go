@@ -48,11 +48,20 @@ type call struct {
 	hasLeftHome bool
 	// That of the session at the last attempt.
 	generation int
+	trace      *requestTrace
 }
 
 // execute retries a command until the deadline, and modifies it. A write keeps its id, so it is
 // applied at most once.
 func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
+	trace := c.traceCommand(ctx, command)
+	reply, err := c.executeIn(ctx, trace, command, deadline)
+	trace.end(reply, err)
+	return reply, err
+}
+
+// executeIn is like execute, in a span that the caller ends.
+func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
 	size := proto.Size(command)
 	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
@@ -62,7 +71,7 @@ func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time
 			return nil, err
 		}
 	}
-	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now()}
+	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now(), trace: trace}
 	call.backoff = backoff{budget: &c.nodes.budget, deadline: deadline}
 	// A write may wait for a join while it has a place, so a queued join could deadlock.
 	call.isUrgent = command.GetRenewLock() != nil || command.GetUnlock() != nil || command.GetJoin() != nil

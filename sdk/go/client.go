@@ -111,11 +111,13 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 		}
 	}
 	deadline := deadlineOf(ctx, o.timeout)
-	reply, err := c.execute(ctx, command, deadline)
+	trace := c.traceCommand(ctx, command)
+	reply, err := c.executeIn(ctx, trace, command, deadline)
 	if errors.Is(err, Reason("LEVEL_NOT_FOR_CONDITION")) && o.given&levelOption == 0 && !errors.Is(err, ErrUnknownOutcome) {
 		// Only the node knows that the type needs the log, as for the delete of a counter.
 		command.Level, command.Accept = pb.Level_LEVEL_STRICT, nil
-		return c.execute(ctx, command, deadline)
+		reply, err = c.executeIn(ctx, trace, command, deadline)
 	}
+	trace.end(reply, err)
 	return reply, err
 }

@@ -109,7 +109,7 @@ func (g *Guard) unlock() error {
 	g.end(nil)
 	unlock := &pb.Command_Unlock{Unlock: &pb.Unlock{Key: g.lock.Key, Fence: g.Fence}}
 	command := &pb.Command{Keyspace: g.keyspace, Operation: unlock}
-	reply, err := g.client.execute(context.Background(), command, time.Now().Add(timeout))
+	reply, err := g.client.execute(context.WithoutCancel(g.ctx), command, time.Now().Add(timeout))
 	if errors.Is(context.Cause(g.ctx), ErrLockLost) || err == nil && !reply.GetLock().GetApplied() {
 		return g.lost()
 	}

@@ -33,10 +33,17 @@ func (c *Client) Take(ctx context.Context, key string, count uint64, period time
 	request := &pb.TakeRequest{Keyspace: c.keyspace, Key: []byte(key), Rate: rate, Tokens: o.tokens}
 	ctx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
+	trace := c.traceRequest(ctx, "take", c.keyspace)
+	taken, err := c.retryTake(ctx, trace, request)
+	trace.end(nil, err)
+	return taken, err
+}
+
+func (c *Client) retryTake(ctx context.Context, trace *requestTrace, request *pb.TakeRequest) (Taken, error) {
 	deadline, _ := ctx.Deadline()
 	retries := backoff{budget: &c.nodes.budget, deadline: deadline}
 	for {
-		reply, failure := c.takeOnce(ctx, request, deadline)
+		reply, failure := c.takeOnce(ctx, trace, request, deadline)
 		if failure == nil {
 			retries.succeed()
 			return Taken{reply.Allowed, reply.Remaining, fromMillis(reply.RetryAfterMs), fromMillis(reply.ResetAfterMs)}, nil
@@ -50,11 +57,12 @@ func (c *Client) Take(ctx context.Context, key string, count uint64, period time
 	}
 }
 
-func (c *Client) takeOnce(ctx context.Context, request *pb.TakeRequest, deadline time.Time) (*pb.TakeReply, *pb.Error) {
+func (c *Client) takeOnce(ctx context.Context, trace *requestTrace, request *pb.TakeRequest, deadline time.Time) (*pb.TakeReply, *pb.Error) {
 	l, failure := c.nodes.connect(ctx, deadline)
 	if failure != nil {
 		return nil, failure
 	}
+	trace.onAttempt(l)
 	attempt, cancel := context.WithCancel(l.conn.login(ctx))
 	defer cancel()
 	silence := max(takeSilenceMax, l.seen().patience())

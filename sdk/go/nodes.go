@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"latitude.invalid/sdk/internal/tracing"
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
@@ -31,6 +32,7 @@ type nodes struct {
 	hasDiverted atomic.Bool
 	// Whether the last search has found only nodes of another cluster.
 	isForeign atomic.Bool
+	tracer    atomic.Pointer[tracing.Tracer]
 
 	mu       sync.Mutex
 	ids      *ids

@@ -1,7 +1,10 @@
 package latitude
 
 import (
+	"strings"
 	"time"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "latitude.invalid/sdk/latitudepb"
 )
@@ -29,6 +32,17 @@ type Receipt struct {
 	// NotClosed is true if a causal [Client.Scan] or [Client.GetMany] may show a write without its
 	// dependencies.
 	NotClosed bool
+}
+
+// Stages returns the time that the call spent in each stage on the nodes, such as "sync". It needs
+// [FullReceipt].
+func (r Receipt) Stages() map[string]time.Duration {
+	stages := map[string]time.Duration{}
+	r.Raw.GetStages().ProtoReflect().Range(func(stage protoreflect.FieldDescriptor, spent protoreflect.Value) bool {
+		stages[strings.TrimSuffix(string(stage.Name()), "_us")] = time.Duration(spent.Uint()) * time.Microsecond
+		return true
+	})
+	return stages
 }
 
 // The roles, by their numbers in the protocol.

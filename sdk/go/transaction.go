@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"latitude.invalid/sdk/internal/tracing"
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
@@ -41,6 +42,8 @@ type Tx struct {
 	options *options
 	// It is nil if the run makes ordinary reads.
 	moment *moment
+	// It is nil without tracing.
+	traceSpan tracing.Span
 	// Only the goroutine of the function uses these two.
 	outer           *Tx
 	hasNestedWrites bool
@@ -82,15 +85,23 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 		return err
 	}
 	o.level = pb.Level_LEVEL_STRICT
+	return c.traceFunction(ctx, "transaction", func(ctx context.Context, trace *functionTrace) error {
+		return c.runTransaction(ctx, trace, function, o)
+	})
+}
+
+func (c *Client) runTransaction(ctx context.Context, trace *functionTrace, function func(*Tx) error, o *options) error {
 	var next *moment
 	// Each request has the whole timeout. A commit that is cut short would have an unknown outcome.
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := rerunPauseFirst; ; pause = min(2*pause, rerunPauseMax) {
 		tx := c.newTx(o, next)
+		trace.startRun(ctx, tx)
 		failure := tx.run(function)
 		// A goroutine that the function has only started can show itself before the commit.
 		runtime.Gosched()
-		changed, err := tx.finish(ctx, failure)
+		changed, err := tx.finish(tx.inRun(ctx), failure)
+		trace.endRun()
 		if changed == "" {
 			return err
 		}
@@ -260,7 +271,7 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 func (tx *Tx) send(ctx context.Context, name string, read *pb.Command) (*pb.Reply, error) {
 	o, deadline := tx.options, deadlineOf(ctx, tx.options.timeout)
 	return tx.moment.read(ctx, func(opaque []byte) (*pb.Reply, error) {
-		return tx.client.execute(ctx, &pb.Command{
+		return tx.client.execute(tx.inRun(ctx), &pb.Command{
 			Keyspace: name, Region: tx.client.nodes.target.region, Level: o.level, Receipt: o.receipt,
 			Traceparent: o.traceparent, Moment: opaque, Operation: read.Operation,
 		}, deadline)

@@ -29,9 +29,17 @@ func (c *Client) Read(ctx context.Context, function func(*View) error, opts ...O
 	if o.level != pb.Level_LEVEL_SEQUENTIAL || o.maxStaleness != nil {
 		o.level = pb.Level_LEVEL_STRICT
 	}
+	return c.traceFunction(ctx, "read", func(ctx context.Context, trace *functionTrace) error {
+		return c.runRead(ctx, trace, function, o)
+	})
+}
+
+func (c *Client) runRead(ctx context.Context, trace *functionTrace, function func(*View) error, o *options) error {
 	deadline := deadlineOf(ctx, o.timeout)
 	for tx := c.newTx(o, newMoment(true, nil)); ; {
+		trace.startRun(ctx, tx)
 		failure := tx.run(func(*Tx) error { return function(&View{tx}) })
+		trace.endRun()
 		// The moment decides, because the function may have ignored the error of a discarded run.
 		next, isLost := tx.moment.state()
 		if !isLost {

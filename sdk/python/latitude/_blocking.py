@@ -231,7 +231,12 @@ class Client(_Handle):
     try_lock = _then(aio.Client.try_lock, lambda guard: Guard(guard) if guard else None)
 
     def transaction(
-        self, function: Callable[[Transaction], T], *, timeout: Seconds | None = None, repeatable: bool = False
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        timeout: Seconds | None = None,
+        repeatable: bool = False,
+        traceparent: str | None = None,
     ) -> T:
         """Runs a function as one strictly serializable transaction, and returns its result.
 
@@ -244,15 +249,26 @@ class Client(_Handle):
         async def call(inner: aio.Transaction) -> T:
             return await _call_blocking(function, Transaction(inner))
 
-        return run(self._inner.transaction(call, timeout=timeout, repeatable=repeatable))
+        return run(self._inner.transaction(call, timeout=timeout, repeatable=repeatable, traceparent=traceparent))
 
-    def read(self, function: Callable[[View], T], level: Level | None = None, *, timeout: Seconds | None = None) -> T:
+    def read(
+        self,
+        function: Callable[[View], T],
+        level: Level | None = None,
+        *,
+        timeout: Seconds | None = None,
+        traceparent: str | None = None,
+    ) -> T:
         """Runs a function whose reads all show one moment, and returns its result. Writers cause no conflict.
 
         The level is strict or sequential. A node can make the function run again at a later moment, so it must have no
         other effects.
         """
-        return run(self._inner.read(lambda inner: _call_blocking(function, View(inner)), level, timeout=timeout))
+
+        async def call(inner: aio.View) -> T:
+            return await _call_blocking(function, View(inner))
+
+        return run(self._inner.read(call, level, timeout=timeout, traceparent=traceparent))
 
     def keyspace(self, name: str, **options: Unpack[aio.Defaults]) -> "Client":
         """A handle to a keyspace in the same session. `options` become its defaults.

@@ -115,8 +115,18 @@ class Call:
         self._is_away: bool | None = None
         self._failure_at_home: types.Error | None = None
         self._attempt: tuple[Link, Attempt, Waiter[pb.Reply]] | types.Error | None = None
+        self._trace = tracer.command(command) if (tracer := context.nodes.tracer) else None
 
     async def send(self) -> None:
+        """Begins the first attempt early. After a success, the caller must use `result` or `cancel`."""
+        try:
+            await self._send()
+        except BaseException as error:
+            if self._trace:
+                self._trace.end(error=error)
+            raise
+
+    async def _send(self) -> None:
         """Begins an attempt."""
         context, command = self._context, self._command
         nodes, session = context.nodes, context.session
@@ -146,6 +156,8 @@ class Call:
         self._patience = max(self._patience, link.patience)
         waiter, prepare = context.waiters(), self._take_id if self._is_write else None
         attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link), prepare)
+        if self._trace:
+            self._trace.on_attempt(link)
         if link.send(attempt, is_urgent=context.is_urgent):
             self._attempt = (link, attempt, waiter)
         else:
@@ -153,13 +165,24 @@ class Call:
 
     async def result(self) -> pb.Reply:
         try:
-            return await self._retry()
-        except LatitudeError as error:
-            if self._is_unknown:
+            reply = await self._retry()
+        except BaseException as error:
+            if self._trace:
+                self._trace.end(error=error)
+            if self._is_unknown and isinstance(error, LatitudeError):
                 raise UnknownOutcomeError(error.reason, error.message) from None
             raise
         finally:
             self.close()
+        if self._trace:
+            self._trace.end(reply.receipt)
+        return reply
+
+    def cancel(self) -> None:
+        """Ends the call, unless it has ended."""
+        self.close()
+        if self._trace:
+            self._trace.cancel()
 
     def close(self) -> None:
         """Gives up the attempt and the id."""
@@ -194,7 +217,7 @@ class Call:
         last: types.Error | None = None
         while True:
             if self._attempt is None:
-                await self.send()
+                await self._send()
             link, outcome = await self._receive()
             if isinstance(outcome, pb.Reply):
                 # A join does not wait for the session.

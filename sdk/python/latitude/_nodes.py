@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from . import _background, _fork
 from ._greeting import Greeted, Limit, choose
@@ -22,6 +23,9 @@ from ._wait import Waiter, Waiters, now
 from .errors import LatitudeError, unreachable
 from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
+
+if TYPE_CHECKING:
+    from ._trace import Tracer
 
 # How long a client avoids a node or its own region, before it tries that again.
 RETURN_SECONDS = 30.0
@@ -57,6 +61,7 @@ class Nodes:
         self.url = url
         self.ids = Ids()
         self.budget = Budget()
+        self.tracer: Tracer | None = None
         self._in_flight_max = in_flight_max
         self._search_limit = Limit(timeout)
         # Until when each address counts as full.

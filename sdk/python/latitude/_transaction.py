@@ -16,7 +16,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from . import _options, _scan, ops
 from ._call import Call, Context
@@ -30,6 +30,9 @@ from .errors import LatitudeError, UnknownOutcomeError, invalid
 from .ops import Data, Seconds, encode_each, milliseconds
 from .results import Entry, Level, Receipt, Version, Written, written
 from .v1 import latitude_pb2 as pb
+
+if TYPE_CHECKING:
+    from ._trace import NextRun
 
 T = TypeVar("T")
 R = TypeVar("R", bound="Run")
@@ -113,7 +116,7 @@ class Sender:
             return [await call.result() for call in calls]
         finally:
             for call in calls:
-                call.close()
+                call.cancel()
 
     def _call(self, command: pb.Command, deadline: float) -> Call:
         command.region = self.context.nodes.url.region
@@ -417,46 +420,55 @@ _running: ContextVar[tuple[Buffer, ...]] = ContextVar("latitude_transactions", d
 async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]], *, is_repeatable: bool) -> T:
     deadline, pause = now() + sender.timeout, _PAUSE_MIN_SECONDS
     moment: Moment | None = None
-    while True:
-        buffer = Buffer(sender, moment)
-        try:
-            result = await _run_once(function, Transaction(buffer))
-        except Exception:
-            if (changed := await buffer.validate()) is None:
-                raise
-        else:
-            if (changed := await buffer.commit(is_repeatable=is_repeatable)) is None:
-                return result
-        buffer.check_repeatable(changed)
-        if now() + pause >= deadline:
-            message = f"other writes changed a key during every run of the transaction, last {changed}"
-            advice = ": use `read`, which has no conflicts" if buffer.only_reads else ""
-            raise LatitudeError("DEADLINE_EXCEEDED", message + advice)
-        await sender.context.sleep(pause * random.uniform(0.5, 1))
-        pause = min(2 * pause, _PAUSE_MAX_SECONDS)
-        # The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
-        moment = Moment(sender.context.waiters, is_required=False) if buffer.only_reads and not moment else None
+    with _traced(sender, "transaction") as next_run:
+        while True:
+            buffer = Buffer(sender, moment)
+            with next_run():
+                try:
+                    result = await _run_once(function, Transaction(buffer))
+                except Exception:
+                    if (changed := await buffer.validate()) is None:
+                        raise
+                else:
+                    if (changed := await buffer.commit(is_repeatable=is_repeatable)) is None:
+                        return result
+            buffer.check_repeatable(changed)
+            if now() + pause >= deadline:
+                message = f"other writes changed a key during every run of the transaction, last {changed}"
+                advice = ": use `read`, which has no conflicts" if buffer.only_reads else ""
+                raise LatitudeError("DEADLINE_EXCEEDED", message + advice)
+            await sender.context.sleep(pause * random.uniform(0.5, 1))
+            pause = min(2 * pause, _PAUSE_MAX_SECONDS)
+            # The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+            moment = Moment(sender.context.waiters, is_required=False) if buffer.only_reads and not moment else None
 
 
 async def read(sender: Sender, function: Callable[[View], Awaitable[T]]) -> T:
     deadline, opaque = now() + sender.timeout, b""
-    while True:
-        moment = Moment(sender.context.waiters, opaque, is_required=True)
-        buffer = Buffer(sender, moment)
-        try:
-            result = await _run_once(function, View(buffer))
-            await buffer.check_finished()
-            # The function may have caught the error of a discarded run.
-            if not moment.is_lost:
-                return result
-        except Exception:
-            if not moment.is_lost:
-                raise
-        buffer.check_repeatable("the moment")
-        if now() >= deadline:
-            message = "no run of the function could finish at one moment: make it shorter, or raise the timeout"
-            raise LatitudeError("DEADLINE_EXCEEDED", message)
-        opaque = moment.opaque
+    with _traced(sender, "read") as next_run:
+        while True:
+            moment = Moment(sender.context.waiters, opaque, is_required=True)
+            buffer = Buffer(sender, moment)
+            with next_run():
+                try:
+                    result = await _run_once(function, View(buffer))
+                    await buffer.check_finished()
+                    # The function may have caught the error of a discarded run.
+                    if not moment.is_lost:
+                        return result
+                except Exception:
+                    if not moment.is_lost:
+                        raise
+            buffer.check_repeatable("the moment")
+            if now() >= deadline:
+                message = "no run of the function could finish at one moment: make it shorter, or raise the timeout"
+                raise LatitudeError("DEADLINE_EXCEEDED", message)
+            opaque = moment.opaque
+
+
+def _traced(sender: Sender, operation: str) -> "contextlib.AbstractContextManager[NextRun]":
+    tracer = sender.context.nodes.tracer
+    return tracer.function(operation) if tracer else contextlib.nullcontext(contextlib.nullcontext)
 
 
 async def _run_once(function: Callable[[R], Awaitable[T]], argument: R) -> T:

@@ -1,21 +1,48 @@
 """Calls outside the command stream. They go to the home node."""
 
+from typing import TYPE_CHECKING
+
 from google.protobuf.message import Message
 
 from ._call import Context
 from ._retries import backoff
 from ._wait import Waiter, now
 from .errors import LatitudeError, UnknownOutcomeError, is_temporary, unreachable
+from .v1 import latitude_pb2 as pb
 from .v1 import types_pb2 as types
+
+if TYPE_CHECKING:
+    from ._trace import Request
 
 # How long a call waits for a reply before it checks that the node is alive.
 _PROBE_SECONDS = 0.7
 
 
-async def call(context: Context, method: str, request: Message, deadline: float, *, may_repeat: bool) -> bytes:
+async def take(context: Context, request: pb.TakeRequest, deadline: float) -> pb.TakeReply:
+    trace = tracer.request("take", request.keyspace) if (tracer := context.nodes.tracer) else None
+    try:
+        reply = await call(context, "Limiter/Take", request, deadline, may_repeat=True, trace=trace)
+    except BaseException as error:
+        if trace:
+            trace.end(error=error)
+        raise
+    if trace:
+        trace.end()
+    return pb.TakeReply.FromString(reply)
+
+
+async def call(
+    context: Context,
+    method: str,
+    request: Message,
+    deadline: float,
+    *,
+    may_repeat: bool,
+    trace: "Request | None" = None,
+) -> bytes:
     """Retries until the deadline. Unless it `may_repeat`, it ends at an attempt that may have been applied."""
     failures = 0
-    while isinstance(outcome := await _attempt(context, method, request, deadline), types.Error):
+    while isinstance(outcome := await _attempt(context, method, request, deadline, trace), types.Error):
         if not may_repeat and outcome.outcome != types.OUTCOME_NOT_APPLIED:
             raise UnknownOutcomeError(outcome.reason, outcome.message)
         failures += 1
@@ -26,10 +53,14 @@ async def call(context: Context, method: str, request: Message, deadline: float,
     return outcome
 
 
-async def _attempt(context: Context, method: str, request: Message, deadline: float) -> bytes | types.Error:
+async def _attempt(
+    context: Context, method: str, request: Message, deadline: float, trace: "Request | None"
+) -> bytes | types.Error:
     link = await context.nodes.connect(context.waiters, deadline)
     if isinstance(link, types.Error):
         return link
+    if trace:
+        trace.on_attempt(link)
     waiter: Waiter[bytes | types.Error] = context.waiters()
     # The call outlasts the deadline, so that its timeout is not mistaken for a broken connection.
     link.connection.unary(method, request.SerializeToString(), deadline + 1 - now(), waiter.set)

@@ -404,12 +404,14 @@ class Client:
         given = check_defaults("transact", options, _options.CONDITIONAL)
         return written(await self._execute(pb.Command(transact=transact), given))
 
-    async def commit(self, changes: Iterable[Changes], *, timeout: Seconds | None = None) -> Written:
+    async def commit(
+        self, changes: Iterable[Changes], *, timeout: Seconds | None = None, traceparent: str | None = None
+    ) -> Written:
         """Applies all writes atomically if all conditions and bounds hold. The keys can be in any keyspaces.
 
         Each item of `changes` has a keyspace handle, its conditions and its writes.
         """
-        sender = self._sender(timeout)
+        sender = self._sender(timeout, traceparent)
         return await sender.commit(_transaction.to_commit(sender, changes))
 
     async def transaction(
@@ -418,6 +420,7 @@ class Client:
         *,
         timeout: Seconds | None = None,
         repeatable: bool = False,
+        traceparent: str | None = None,
     ) -> T:
         """Runs a function as one strictly serializable transaction, and returns its result.
 
@@ -426,10 +429,15 @@ class Client:
 
         `repeatable` declares a nested transaction safe to repeat, so that the enclosing function may run again.
         """
-        return await _transaction.run(self._sender(timeout), function, is_repeatable=repeatable)
+        return await _transaction.run(self._sender(timeout, traceparent), function, is_repeatable=repeatable)
 
     async def read(
-        self, function: Callable[[View], Awaitable[T]], level: Level | None = None, *, timeout: Seconds | None = None
+        self,
+        function: Callable[[View], Awaitable[T]],
+        level: Level | None = None,
+        *,
+        timeout: Seconds | None = None,
+        traceparent: str | None = None,
     ) -> T:
         """Runs a function whose reads all show one moment, and returns its result. Writers cause no conflict.
 
@@ -438,7 +446,7 @@ class Client:
         """
         if level not in (None, "strict", "sequential"):
             raise invalid(f"`read` needs the level strict or sequential, not {level}")
-        sender = self._sender(timeout)
+        sender = self._sender(timeout, traceparent)
         # A moment has no bound on its staleness, but a strict one meets every bound.
         if (level or self._options.get("level")) == "sequential" and "max_staleness" not in self._options:
             sender = dataclasses.replace(sender, level="sequential")
@@ -508,8 +516,7 @@ class Client:
         """Takes tokens from a cluster-wide bucket that gains `count` of them every `per` seconds."""
         rate = types.Rate(count=count, period_ms=milliseconds(per, "per"), burst=burst)
         request = pb.TakeRequest(keyspace=self._keyspace, key=encode(key), rate=rate, tokens=tokens)
-        encoded = await _unary.call(self._context, "Limiter/Take", request, self._deadline({}), may_repeat=True)
-        reply = pb.TakeReply.FromString(encoded)
+        reply = await _unary.take(self._context, request, self._deadline({}))
         return Taken(reply.allowed, reply.remaining, reply.retry_after_ms / 1000, reply.reset_after_ms / 1000)
 
     async def create_keyspace(
@@ -556,8 +563,9 @@ class Client:
             raise invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client")
         return self._keyspace or "default", self._options.get("ttl")
 
-    def _sender(self, timeout: Seconds | None) -> _transaction.Sender:
-        return _transaction.Sender(self._context, self._options, self._timeout(timeout))
+    def _sender(self, timeout: Seconds | None, traceparent: str | None) -> _transaction.Sender:
+        options = self._options if traceparent is None else self._options | Defaults(traceparent=traceparent)
+        return _transaction.Sender(self._context, options, self._timeout(timeout))
 
     def _timeout(self, given: Seconds | None = None) -> float:
         return milliseconds(self._options["timeout"] if given is None else given, "timeout") / 1000
@@ -638,7 +646,7 @@ class Client:
         finally:
             for sent in calls:
                 if isinstance(sent, Call):
-                    sent.close()
+                    sent.cancel()
 
 
 def _key(key: Data) -> bytes:

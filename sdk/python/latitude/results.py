@@ -58,6 +58,11 @@ class Receipt:
         """With `full_receipt`: the nodes that were known to have persisted a write."""
         return list(self.raw.durable_on)
 
+    @property
+    def stages(self) -> dict[str, float]:
+        """With `full_receipt`: the seconds that the call spent in each stage on the nodes, such as "sync"."""
+        return {stage.name.removesuffix("_us"): spent / 1e6 for stage, spent in self.raw.stages.ListFields()}
+
     def __repr__(self) -> str:
         return f"Receipt({_shown(self, 'level', 'node', 'region', 'role', 'proof')})"
 

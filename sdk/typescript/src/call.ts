@@ -15,6 +15,7 @@ import type { Nodes } from "./nodes.js";
 import { CHECK_MS, GRACE_MS, PATIENCE_MS } from "./progress.js";
 import { Route, usesLog } from "./route.js";
 import type { Session } from "./session.js";
+import type { RequestSpan, Tracer } from "./trace.js";
 import { now, sleep, within } from "./wait.js";
 
 const COMMAND_BYTES_MAX = 16 << 20;
@@ -39,6 +40,8 @@ export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "getPart", "scan", "query", "join"];
 // These need no place in the window, and no token for a retry. A write may wait for a join while it has a place.
 const URGENT = ["renewLock", "unlock", "join"];
+// The client sends these on its own.
+const UNTRACED = ["renewLock", "join"];
 
 export type Command = Exclude<MessageInitShape<typeof pb.CommandSchema>, pb.Command> & {
   /** Whether the caller has named no level. It is not sent. */
@@ -53,7 +56,18 @@ export class Context {
   ) {}
 
   execute(command: Command, deadline: number, signal?: AbortSignal): Promise<pb.Reply> {
+    const { tracer } = this.nodes;
+    if (tracer && !UNTRACED.includes(command.operation?.case ?? "")) return this.#executeTraced(tracer, command, deadline, signal);
     return new Call(this, command, deadline, signal).result();
+  }
+
+  #executeTraced(tracer: Tracer, command: Command, deadline: number, signal?: AbortSignal): Promise<pb.Reply> {
+    return tracer.request(command.operation?.case ?? "", command.keyspace ?? "", command.level, async (span) => {
+      const traced = { ...command, traceparent: command.traceparent || span.traceparent, reportStages: span.isRecording };
+      const reply = await new Call(this, traced, deadline, signal, span).result();
+      span.onReceipt(reply.receipt);
+      return reply;
+    });
   }
 
   /** Merges tokens into the session. It also gives the client a clock above the session's. */
@@ -141,6 +155,7 @@ class Call {
     command: Command,
     readonly deadline: number,
     readonly signal: AbortSignal | undefined,
+    readonly span?: RequestSpan,
   ) {
     const { operation, accept = [], level = Level.UNSPECIFIED } = command;
     this.#isWrite = !READS.includes(operation?.case ?? "");
@@ -252,6 +267,7 @@ class Call {
     this.#token = session.token;
     this.#generation = session.generation;
     const attempt = { body: this.#body, id: this.#id, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
+    this.span?.onAttempt(link, this.#level);
     const sent = link.send(attempt, session);
     if (sent instanceof Failure) return sent;
     try {

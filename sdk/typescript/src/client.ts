@@ -18,6 +18,7 @@ import * as ops from "./ops.js";
 import type {
   AggregateOptions,
   Bounds,
+  CommitOptions,
   ConnectOptions,
   Defaults,
   Expiring,
@@ -43,6 +44,7 @@ import { entry, part, resultOf, written } from "./results.js";
 import { pages, select } from "./scan.js";
 import { decodeToken, Session } from "./session.js";
 import { span, successor } from "./span.js";
+import { type RequestSpan, traceFunction, type Tracer } from "./trace.js";
 import { type Changes, checkSize, checkWrite, commit, type Sender, Transaction, type View } from "./transaction.js";
 import { parse } from "./url.js";
 import { now, sleep } from "./wait.js";
@@ -89,6 +91,11 @@ export class Client {
     this.#context = context;
     this.#keyspace = keyspace;
     this.#defaults = defaults;
+  }
+
+  /** @internal */
+  setTracer(tracer: Tracer): void {
+    this.#context.nodes.tracer = tracer;
   }
 
   /** Closes this handle and all that share its connection, with their watches. Locks expire after their TTL. */
@@ -379,7 +386,7 @@ export class Client {
   }
 
   /** Applies all writes atomically if all conditions and bounds hold. The keys can be in any keyspaces. */
-  async commit(changes: readonly Changes[], options: Limits = {}): Promise<Written> {
+  async commit(changes: readonly Changes[], options: CommitOptions = {}): Promise<Written> {
     return commit(this.#sender("commit", options), changes);
   }
 
@@ -390,7 +397,10 @@ export class Client {
    */
   async transaction<T>(work: (tx: Transaction) => T | Promise<T>, options: TransactionOptions = {}): Promise<T> {
     if (typeof work !== "function") throw invalid("`transaction` needs a function: use `commit` for a list of changes");
-    return Transaction.run(this.#sender("transaction", options), work, this.#deadline(options), options.repeatable === true);
+    const sender = this.#sender("transaction", options);
+    return traceFunction(sender.nodes.tracer, "transaction", (inRun) =>
+      Transaction.run(sender, work, this.#deadline(options), options.repeatable === true, inRun),
+    );
   }
 
   /**
@@ -405,7 +415,8 @@ export class Client {
     }
     // A moment has no bound on its staleness, but a strict one meets every bound.
     const isSequential = (options.level ?? this.#defaults.level) === "sequential" && !this.#defaults.maxStalenessMs;
-    return Transaction.read(this.#sender("read", options, isSequential ? "sequential" : "strict"), work, this.#deadline(options));
+    const sender = this.#sender("read", options, isSequential ? "sequential" : "strict");
+    return traceFunction(sender.nodes.tracer, "read", (inRun) => Transaction.read(sender, work, this.#deadline(options), inRun));
   }
 
   /** Like `commit`, for the keys of one group. */
@@ -503,10 +514,12 @@ export class Client {
   async take(key: Data, count: number, options: TakeOptions = {}): Promise<Taken> {
     checkOptions("take", options);
     const request = takeRequest(this.#keyspace, key, count, options);
-    return take(this.#context.nodes, request, this.#deadline(options), options.signal);
+    const { nodes } = this.#context;
+    const send = (trace?: RequestSpan) => take(nodes, request, this.#deadline(options), options.signal, trace);
+    return nodes.tracer ? nodes.tracer.request("take", this.#keyspace, undefined, send) : send();
   }
 
-  #sender(call: CallName, limits: Limits, chosen: ReadOptions["level"] = "strict"): Sender {
+  #sender(call: CallName, limits: CommitOptions, chosen: ReadOptions["level"] = "strict"): Sender {
     checkOptions(call, limits);
     const options = { ...limits, level: chosen, accept: [] } as const;
     const { nodes } = this.#context;

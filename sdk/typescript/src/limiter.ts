@@ -13,6 +13,7 @@ import type { Nodes } from "./nodes.js";
 import type { TakeOptions } from "./options.js";
 import { GRACE_MS } from "./progress.js";
 import type { Taken } from "./results.js";
+import type { RequestSpan } from "./trace.js";
 import { now, within } from "./wait.js";
 
 const SILENCE_MS = 2000;
@@ -28,9 +29,10 @@ export function takeRequest(keyspace: string, key: Data, count: number, options:
   return serialize(pb.TakeRequestSchema, request);
 }
 
-export async function take(nodes: Nodes, request: Uint8Array, deadline: number, signal?: AbortSignal): Promise<Taken> {
+export async function take(nodes: Nodes, request: Uint8Array, deadline: number, signal?: AbortSignal, span?: RequestSpan): Promise<Taken> {
   const attempt = async (link: Link) => {
     if (signal?.aborted) throw cancelled(signal);
+    span?.onAttempt(link);
     const outcome = await within(send(link, request, deadline), deadline - now(), signal);
     if (!outcome) return Failure.unanswered("no reply in time");
     if (now() >= deadline) return outcome;

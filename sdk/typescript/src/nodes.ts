@@ -13,6 +13,7 @@ import { Ids } from "./ids.js";
 import { Link } from "./link.js";
 import { Pool } from "./pool.js";
 import { GRACE_MS } from "./progress.js";
+import type { Tracer } from "./trace.js";
 import type { Url } from "./url.js";
 import { now, onAbort, within } from "./wait.js";
 import { Window } from "./window.js";
@@ -37,6 +38,7 @@ export class Nodes {
   readonly window: Window;
   readonly detour: Detour = new Detour(this);
   readonly pool = new Pool();
+  tracer: Tracer | undefined;
   /** Whether the last search has found only nodes of another cluster. */
   isForeign = false;
   readonly #closing = new AbortController();

@@ -26,12 +26,14 @@ export interface Options extends Defaults {
 
 export type Limits = Pick<Options, "timeoutMs" | "signal">;
 
-export interface TransactionOptions extends Limits {
+export type CommitOptions = Limits & Pick<Options, "traceparent">;
+
+export interface TransactionOptions extends CommitOptions {
   /** Declares a nested transaction safe to repeat, so that the enclosing function may run again. */
   repeatable?: boolean;
 }
 
-export interface ReadOptions extends Limits {
+export interface ReadOptions extends CommitOptions {
   /** If absent, strict unless the handle is sequential. */
   level?: "strict" | "sequential";
 }

@@ -21,6 +21,8 @@ export interface Receipt {
   role?: "leader" | "follower" | "learner";
   /** Whether a causal `scan` or `getMany` may show a write without its dependencies. */
   notClosed?: boolean;
+  /** With `fullReceipt`: the time that the call spent in each stage on the nodes, such as "sync". */
+  stagesMs?: Record<string, number>;
   /** All fields. */
   raw: types.Receipt;
 }
@@ -119,9 +121,19 @@ export function levelName(level: types.Level): Level {
   return types.Level[level].toLowerCase() as Level;
 }
 
+/** The stages that took any time, each with its microseconds. */
+export function stagesUs(stages: types.Stages): [name: string, us: number][] {
+  return types.StagesSchema.fields.flatMap(({ name, localName }) => {
+    const us = Number(Reflect.get(stages, localName));
+    return us ? [[name.replace(/_us$/, ""), us]] : [];
+  });
+}
+
 function receipt({ receipt: raw = create(types.ReceiptSchema) }: pb.Reply): Receipt {
   const { levelGiven, node, region, role, notClosed } = raw;
-  return serializable({ level: levelName(levelGiven), node, region, role: ROLES[role], notClosed, raw });
+  const result: Receipt = serializable({ level: levelName(levelGiven), node, region, role: ROLES[role], notClosed, raw });
+  if (raw.stages) result.stagesMs = Object.fromEntries(stagesUs(raw.stages).map(([name, us]) => [name, us / 1000]));
+  return result;
 }
 
 function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb.Row | pb.Event>): Stored {

@@ -26,6 +26,7 @@ import type { Bounds, Expiring, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
 import { marked, type Scan, type Seen, select } from "./scan.js";
 import { contains, covers } from "./span.js";
+import type { InRun } from "./trace.js";
 import { now, real, sleep } from "./wait.js";
 import { warn } from "./warn.js";
 
@@ -92,13 +93,11 @@ export class Transaction {
   }
 
   /** @internal */
-  static async run<T>(sender: Sender, work: Work<T>, deadline: number, isRepeatable: boolean): Promise<T> {
+  static async run<T>(sender: Sender, work: Work<T>, deadline: number, isRepeatable: boolean, inRun: InRun): Promise<T> {
     let moment: Moment | undefined;
     for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
       const tx: Transaction = new Transaction(sender, moment);
-      const outcome = await tx.#call(work);
-      if (outcome.status === "fulfilled") await tx.#checkFinished(outcome.value);
-      const changed = await (outcome.status === "fulfilled" ? tx.#commit(isRepeatable) : tx.#validate());
+      const { outcome, changed } = await inRun(() => tx.#runOnce(work, isRepeatable));
       if (!changed) return settle(outcome);
       tx.#checkRepeatable(changed);
       if (now() + pauseMs >= deadline) {
@@ -113,10 +112,10 @@ export class Transaction {
   }
 
   /** @internal */
-  static async read<T>(sender: Sender, work: Work<T>, deadline: number): Promise<T> {
+  static async read<T>(sender: Sender, work: Work<T>, deadline: number, inRun: InRun): Promise<T> {
     for (let moment = new Moment(true); ; moment = new Moment(true, moment.opaque)) {
       const tx = new Transaction(sender, moment);
-      const outcome = await tx.#call(work);
+      const outcome = await inRun(() => tx.#call(work));
       // The moment decides, because the function may have caught the error of a discarded run.
       if (!moment.isLost) {
         await tx.#checkFinished(settle(outcome));
@@ -192,6 +191,13 @@ export class Transaction {
 
   get #hasCommit(): boolean {
     return !this.#moment?.isRequired;
+  }
+
+  async #runOnce<T>(work: Work<T>, isRepeatable: boolean): Promise<{ outcome: PromiseSettledResult<T>; changed?: string }> {
+    const outcome = await this.#call(work);
+    if (outcome.status === "rejected") return { outcome, changed: await this.#validate() };
+    await this.#checkFinished(outcome.value);
+    return { outcome, changed: await this.#commit(isRepeatable) };
   }
 
   async #call<T>(work: Work<T>): Promise<PromiseSettledResult<T>> {
