@@ -92,7 +92,11 @@ export class Fixture {
   }
 }
 
+let fakeClock: { runMicrotasks?(): void } | undefined;
+
 /** Jest and Sinon also fake `process.nextTick`, without which gRPC delivers nothing. This advances no fake time. */
 function runFakeTicks(): void {
-  (process.nextTick as { clock?: { runMicrotasks?(): void } }).clock?.runMicrotasks?.();
+  // The clock of the last run may still hold ticks after the test has removed it.
+  fakeClock?.runMicrotasks?.();
+  fakeClock = (process.nextTick as { clock?: typeof fakeClock }).clock;
 }
