@@ -123,7 +123,8 @@ fn a_forwarded_write_is_logged_by_both_nodes_with_its_traceparent() {
         Ok(host.send(follower, command).await?)
     });
     let stages = reply.receipt.unwrap().stages.unwrap();
-    assert!(stages.forward_us.min(stages.quorum_us) > 20_000, "{stages:?}");
+    // The follower completes the quorum and replies before the leader, so it lacks the leader's stages.
+    assert!(stages.forward_us > 20_000, "{stages:?}");
     cluster.run_for(Duration::from_secs(1)).unwrap();
     let slow = events(&mut cluster, "slow").events;
     assert_eq!(nodes_with(&slow, "ms: forward_ms="), [follower], "{slow:?}");
@@ -141,6 +142,17 @@ fn a_forwarded_write_is_logged_by_both_nodes_with_its_traceparent() {
         );
     let histograms = history.samples.iter().flat_map(|sample| &sample.latencies);
     assert_eq!(histograms.flat_map(|histogram| &histogram.buckets).sum::<u64>(), 1, "{history:?}");
+
+    // Only the leader can reply to a write with `ack_replicas`.
+    let reply = run_near(&mut cluster, follower, |host| async move {
+        let put = wire::Put { key: "k".into(), ..Default::default() };
+        let operation = Some(wire::command::Operation::Put(put));
+        let command =
+            wire::Command { operation, ack_replicas: 2, report_stages: true, ..Default::default() };
+        Ok(host.send(follower, command).await?)
+    });
+    let stages = reply.receipt.unwrap().stages.unwrap();
+    assert!(stages.forward_us.min(stages.quorum_us) > 20_000, "{stages:?}");
 }
 
 #[test]
