@@ -97,7 +97,10 @@ impl SessionFile {
         self.session.check()?;
         let mut locked = lock(&self.path)?;
         let others = read(&mut locked, &self.path).map_err(|failure| anyhow!("{failure}"))?;
-        self.session.join(&others)?;
+        // The session continues the saved token. A join with it would restore the dependencies that nodes have removed.
+        if others.token() != self.saved {
+            self.session.join(&others)?;
+        }
         let joined = self.session.token();
         replace(&self.path, joined.as_deref().unwrap_or_default())?;
         Ok(joined)
@@ -227,6 +230,16 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), met(4).token().unwrap() + "\n");
         assert_eq!(SessionFile::open(&path).unwrap().session().token(), met(4).token());
         assert_eq!(names(directory.path()), ["mine"]);
+    }
+
+    #[test]
+    fn a_save_does_not_restore_the_dependencies_that_a_reply_has_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("mine");
+        fs::write(&path, met(4).token().unwrap()).unwrap();
+        let mut file = SessionFile { session: met(5), ..SessionFile::open(&path).unwrap() };
+        file.save().unwrap();
+        assert_eq!(load(&path).unwrap().token(), met(5).token());
     }
 
     #[test]
