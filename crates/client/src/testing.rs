@@ -28,7 +28,6 @@ use std::{env, io, thread};
 use tokio::sync::oneshot;
 
 use self::process::Process;
-pub(crate) use self::process::is_fixture;
 use crate::api::client::Client;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,5 +1,6 @@
 //! Connection URLs.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::fmt;
 use std::path::PathBuf;
@@ -8,13 +9,16 @@ use std::str::FromStr;
 use latitude_rpc::Credentials;
 use latitude_tls::Tls;
 use latitude_types::{Error, Level, Reason, Result};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 
 use crate::api::client::Client;
 use crate::api::keyspace::Keyspace;
-use crate::testing::is_fixture;
 
 const PORT_DEFAULT: u16 = 7400;
+
+/// The addresses of the test fixtures that this process is running.
+pub(crate) static FIXTURES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// A connection URL: the seeds, the user, the keyspace and options in one string.
 ///
@@ -65,7 +69,8 @@ impl Url {
     /// [`Reason::ArgumentInvalid`] if a certificate or key cannot be loaded, `cert` is set without `ca`, or
     /// the user has no password.
     pub fn open(&self) -> Result<Keyspace> {
-        let uses_env = self.seeds.is_empty() || !self.seeds.iter().all(|seed| is_fixture(seed));
+        let uses_env =
+            self.seeds.is_empty() || !self.seeds.iter().all(|seed| FIXTURES.lock().contains(seed));
         let or_env = |given: &Option<String>, name| {
             given
                 .clone()

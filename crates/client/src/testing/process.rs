@@ -1,23 +1,16 @@
 //! A `latitude` process with `--fixture`. It prints one JSON line when it is ready, and one for each command. At the
 //! end of its input, it removes its files and exits.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Write};
 use std::panic::AssertUnwindSafe;
 use std::process::{Child, Command, Stdio};
 use std::{env, thread};
 
-use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-/// The addresses of the fixtures that this process is running.
-static RUNNING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
-pub(crate) fn is_fixture(address: &str) -> bool {
-    RUNNING.lock().contains(address)
-}
+use crate::api::url::FIXTURES;
 
 #[derive(Debug)]
 pub(super) struct Process {
@@ -55,7 +48,7 @@ impl Process {
 
     /// Marks an address as that of a fixture, until this value is dropped.
     pub(super) fn register(&mut self, address: &str) {
-        RUNNING.lock().insert(address.to_owned());
+        FIXTURES.lock().insert(address.to_owned());
         self.addresses.push(address.to_owned());
     }
 
@@ -95,7 +88,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        RUNNING.lock().retain(|address| !self.addresses.contains(address));
+        FIXTURES.lock().retain(|address| !self.addresses.contains(address));
         self.lines.close();
         // `wait` first closes the input.
         drop(self.child.wait());
