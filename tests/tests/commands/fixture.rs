@@ -101,6 +101,10 @@ async fn a_cluster_exposes_five_mistakes_and_passes_correct_programs() -> Result
     cluster.client("eu").admin().create_keyspace(shop).await?;
     mistakes_fail(&cluster, "shop").await?;
 
+    // A strict read at a delayed follower would cost each run of a transaction a second.
+    let read = cluster.client("ap").keyspace("default").get("cart").await?;
+    ensure!(read.receipt.is_some_and(|receipt| receipt.region == "us"));
+
     ensure!(cluster.cut("ap\nheal").await.is_err());
     cluster.cut("ap").await?;
     let url: Url = cluster.url("ap").parse()?;

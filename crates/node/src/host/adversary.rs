@@ -65,6 +65,11 @@ impl Failpoints for DelayedApply {
 }
 
 impl Host {
+    /// Whether followers lag on purpose. Strict reads then go to the leader, or competing transactions would time out.
+    pub(crate) fn delays_followers(&self) -> bool {
+        self.config.adversary
+    }
+
     /// Delays the encoded local writes that arrived from another node.
     pub(crate) async fn withhold(&self, deltas: &[Bytes]) {
         if !self.config.adversary {

@@ -355,7 +355,8 @@ impl Read<'_> {
             self.kv.replicas.get(range).filter(|_| self.request.plan.level == Level::Strict)?;
         let (leader, peers) = (handle.group.leadership().leader?.node, &self.kv.cluster.peers);
         let is_near = peers.state(leader).distance.get().is_some_and(|distance| distance <= NEAR);
-        (is_near || !peers.is_in_other_region(leader)).then_some(leader)
+        (is_near || !peers.is_in_other_region(leader) || self.kv.host.delays_followers())
+            .then_some(leader)
     }
 
     /// Reads keys with single gets, and at causal repeats them until no key changes.

@@ -27,6 +27,7 @@ impl Serving<'_> {
         (request.relay || !request.no_forward)
             && request.plan.route == Route::ReadIndex
             && handle.distant_leader(&kv.cluster).is_some()
+            && !kv.host.delays_followers()
     }
 
     /// Serves the read, or returns `NOT_LEADER`, so that the router forwards it.
