@@ -14,6 +14,8 @@ use crate::cluster::Cluster;
 
 /// A keyspace is near its limit from this percentage on.
 const NEAR_PERCENT: u128 = 80;
+/// The most updates in a row in which missing reports keep a sum from falling: about a minute.
+const HELD_UPDATES_MAX: u32 = 30;
 
 /// The size of one copy of a keyspace, and its limit.
 #[derive(Clone, Copy, Default)]
@@ -22,9 +24,22 @@ pub(crate) struct Usage {
     pub(crate) bytes: u64,
     disk_bytes: u64,
     limit: u64,
+    /// The number of updates in a row that lacked a range.
+    incomplete_updates: u32,
 }
 
 impl Usage {
+    /// Keeps a sum that lacks a range from falling, or a split would open a full keyspace until its halves are
+    /// counted. The hold ends, because the range may stay unreachable while keys are deleted in the others.
+    fn held_at(mut self, previous: Self) -> Self {
+        self.incomplete_updates = previous.incomplete_updates.saturating_add(1);
+        if self.incomplete_updates <= HELD_UPDATES_MAX {
+            self.bytes = self.bytes.max(previous.bytes);
+            self.disk_bytes = self.disk_bytes.max(previous.disk_bytes);
+        }
+        self
+    }
+
     pub(crate) fn is_full(self) -> bool {
         self.bytes > self.limit
     }
@@ -80,14 +95,20 @@ impl KeyspaceSizes {
         let (mut sums, all) = (BTreeMap::new(), KeySpan::all());
         for keyspace in directory.keyspaces() {
             let Some(limit) = keyspace.options.max_size else { continue };
+            let (empty, mut is_complete) = (Usage { limit, ..Usage::default() }, true);
             for range in directory.ranges_in(keyspace.id, &all) {
                 // A size from before a split would count the rows of the child twice.
                 let size = newest.get(&range.id.0).filter(|size| size.epoch >= range.epoch.0);
+                is_complete &= size.is_some_and(|size| size.epoch == range.epoch.0);
                 let Some(size) = size else { continue };
-                let sum = sums.entry(keyspace.id).or_insert(Usage { limit, ..Usage::default() });
+                let sum = sums.entry(keyspace.id).or_insert(empty);
                 sum.bytes = sum.bytes.saturating_add(size.bytes);
                 sum.disk_bytes = sum.disk_bytes.saturating_add(size.disk_bytes);
                 ranges.insert(range.id.0, *size);
+            }
+            if !is_complete && let Some(previous) = self.sums.read().get(&keyspace.id) {
+                let sum = sums.entry(keyspace.id).or_insert(empty);
+                *sum = sum.held_at(*previous);
             }
         }
         *self.sums.write() = sums;
@@ -129,9 +150,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_missing_report_keeps_a_keyspace_full_but_not_forever() {
+        let partial = Usage { bytes: 1, limit: 10, ..Usage::default() };
+        let mut sum = Usage { bytes: 11, ..partial };
+        for _ in 0..HELD_UPDATES_MAX {
+            sum = partial.held_at(sum);
+            assert!(sum.is_full());
+        }
+        assert!(!partial.held_at(sum).is_full());
+    }
+
+    #[test]
     fn a_keyspace_is_near_its_limit_from_80_percent_and_full_above_it() {
         let state = |bytes, limit| {
-            let usage = Usage { bytes, disk_bytes: bytes, limit };
+            let usage = Usage { bytes, disk_bytes: bytes, limit, ..Usage::default() };
             (usage.is_near_on_disk(), usage.is_full())
         };
         assert_eq!(

@@ -83,6 +83,13 @@ fn a_full_keyspace_accepts_writes_again_after_deletes() {
         fill(script).await?;
         ensure_size(script, 1200).await?;
         script.split("y").await?;
+        for _ in 0..10 {
+            ensure_refused(
+                &script.send(1, Level::Strict, put("k", "v")).await,
+                Reason::ValueTooLarge,
+            )?;
+            sleep(SECOND / 2).await;
+        }
         script.lead("a", script.nodes_of("a").await?[1]).await?;
         ensure_size(script, 1200).await?;
         let levels = [Level::Strict, Level::Sequential, Level::Causal, Level::Eventual];
