@@ -61,7 +61,7 @@ impl Usage {
         };
         format!(
             "the keyspace {name:?} is {state}, with {} of {} bytes{effect}: delete keys, or raise the limit with \
-             `latitude admin keyspace set {name} --max-size BYTES`",
+             `latitude admin keyspace set {name} --max-size BYTES`. Deletes count after a delay",
             self.bytes, self.limit
         )
     }
