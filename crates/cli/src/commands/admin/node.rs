@@ -73,6 +73,8 @@ pub(crate) enum NodeCommand {
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// If no replica leaves the node for this long, the command checks for blocked moves.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// The command waits this long for another node that blocks moves, because that node may be restarting.
+const RESTART_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
     command: NodeCommand,
@@ -146,7 +148,7 @@ async fn decommission(
         let is_stalled = since.elapsed() >= STALLED_AFTER || !status.live;
         let blocked =
             if is_stalled { empty_if_gone(node, blocked(admin).await)? } else { Vec::new() };
-        if !blocked.is_empty() || begun.elapsed() >= wait {
+        if gives_up(&blocked, status.live, since.elapsed()) || begun.elapsed() >= wait {
             let text = format!(
                 "{node} is leaving, and still holds {}. {}",
                 count(held.into(), "replica"),
@@ -188,6 +190,14 @@ async fn decommission(
     status.replicas = 0;
     print(&status, &format!("{node} has left the cluster. You can stop it now."), output)?;
     Ok(Exit::Success)
+}
+
+/// Whether to stop waiting for these blocked moves. `is_live` concerns the leaving node.
+fn gives_up(blocked: &[String], is_live: bool, stalled_for: Duration) -> bool {
+    let may_be_restart = is_live
+        && stalled_for < RESTART_WITHIN
+        && blocked.iter().any(|why| why.contains("unreachable"));
+    !blocked.is_empty() && !may_be_restart
 }
 
 /// Treats the refusal of a node that has left as an empty list, because `--to` may name only that node. A node that
@@ -286,4 +296,19 @@ async fn warn_of_relay(
         ))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decommission_outlasts_the_restart_of_another_node() {
+        let blocked = |cause: &str| [format!("no node in region eu can take a replica ({cause})")];
+        assert!(!gives_up(&blocked("1 unreachable"), true, STALLED_AFTER));
+        assert!(gives_up(&blocked("1 unreachable"), true, RESTART_WITHIN));
+        assert!(gives_up(&blocked("1 unreachable"), false, Duration::ZERO));
+        assert!(gives_up(&blocked("1 leaving"), true, STALLED_AFTER));
+        assert!(!gives_up(&[], true, RESTART_WITHIN));
+    }
 }
