@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use latitude_client::NodeId;
 use latitude_client::wire::SnapshotStatus;
 use latitude_sim::cluster::Crash;
-use latitude_sim::{ClientHost, Layout};
+use latitude_sim::{ClientHost, Cluster, Layout};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -60,4 +61,38 @@ fn the_status_shows_why_a_snapshot_fails_and_then_its_compressed_progress() {
     });
     cluster.run_for(Duration::from_secs(2)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);
+}
+
+#[test]
+fn an_interrupted_snapshot_ends_with_its_cancelled_move() {
+    let mut layout = Layout { nodes: 4, rebalance: false, ..Layout::coarse(122) };
+    layout.snapshots.bytes_per_second = 4 << 10;
+    let mut cluster = Cluster::new(layout);
+    cluster.init().unwrap();
+    let (from, to) = run_near(&mut cluster, 2, |host| async move {
+        for (key, value) in random_bytes(120_000, u8::MAX).chunks(12_000).enumerate() {
+            host.client.keyspace("default").put(key.to_string(), value.to_vec()).await?;
+        }
+        let admin = host.client.admin();
+        // These two nodes share a region.
+        let replicas = admin.ranges("default").await?.remove(0).replicas;
+        let is_on_first = replicas.iter().any(|replica| replica.node == 1);
+        let (from, to) = if is_on_first { (1, 4) } else { (4, 1) };
+        admin.move_replica(DEFAULT, NodeId(from), NodeId(to), Duration::from_secs(2)).await?;
+        Ok((from, to))
+    });
+    eventually(&mut cluster, from, |host| async move {
+        ensure!(snapshot(&host).await?.is_some_and(|snapshot| snapshot.bytes > 0), "no rows yet");
+        Ok(())
+    });
+    cluster.crash(to, Crash::Killed);
+    cluster.run_for(Duration::from_secs(5)).unwrap();
+    run_near(&mut cluster, from, |host| async move {
+        host.client.admin().cancel_move(DEFAULT).await?;
+        Ok(())
+    });
+    eventually(&mut cluster, from, |host| async move {
+        ensure!(snapshot(&host).await?.is_none(), "the snapshot is still listed");
+        Ok(())
+    });
 }

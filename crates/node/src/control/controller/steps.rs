@@ -11,7 +11,7 @@ use latitude_directory::{ChangeError, Directory, Members, RangeRecord};
 use latitude_placement::Step;
 use latitude_range::{Body, Origin, OriginState};
 use latitude_rpc::pb::peer::MemberAnswer;
-use latitude_types::{NodeId, OriginTimestamps, ReplicaId, Timestamp};
+use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
@@ -62,8 +62,16 @@ impl Context<'_> {
                 (Work::Transfer, transfer.boxed())
             }
             Step::SendSnapshot(replica) => {
-                let make =
-                    async move { outcome(handle.group.create_replica(token, replica).await) };
+                // A transfer for a cancelled move would wait in the queue, or try to resume for minutes.
+                let make = async move {
+                    tokio::select! {
+                        biased;
+                        sent = handle.group.create_replica(token, replica) => outcome(sent),
+                        () = until_unlisted(&kv, handle.id(), replica) => {
+                            Outcome::Failed("the record has dropped the replica".into())
+                        }
+                    }
+                };
                 (Work::Create(replica), make.boxed())
             }
             Step::Admit(node) => {
@@ -130,6 +138,13 @@ pub(super) async fn replace_record(
     new: RangeRecord,
 ) -> Outcome {
     outcome(meta::replace_range(&kv, &old, &new).await)
+}
+
+/// Resolves when the range's record does not list the replica.
+async fn until_unlisted(kv: &Kv, range: RangeId, replica: ReplicaId) {
+    let is_listed = |record: &Arc<RangeRecord>| record.held().any(|held| held == replica);
+    let mut directories = kv.cluster.catalog.watch();
+    drop(directories.wait_for(|directory| !directory.range(range).is_some_and(is_listed)).await);
 }
 
 fn outcome<T, E: std::fmt::Display>(result: Result<T, E>) -> Outcome {
