@@ -15,6 +15,8 @@ import { now, real } from "./wait.js";
 const FRAME_COMMANDS_MAX = 1024;
 const FRAME_BYTES = 1 << 20;
 const SLOTS_MAX = 1023;
+// Each attempt overwrites the same fields and encodes them at once. `create` would visit every field of the schema.
+const attemptFields = create(pb.CommandSchema);
 
 /** A command, as the fields that its attempts share and those that may change. */
 export interface Attempt {
@@ -115,7 +117,7 @@ export class Link {
     slot.commands++;
     const tag = ++this.#lastTag;
     const fields = { tag, id, level, timeoutMs, token: session.token, sessionSlot, slotReset: !held && sessionSlot > 0 };
-    this.#append(body, toBinary(pb.CommandSchema, create(pb.CommandSchema, fields)));
+    this.#append(body, toBinary(pb.CommandSchema, Object.assign(attemptFields, fields)));
     const outcome: Sent["outcome"] = new Promise((resolve) => this.#pending.set(tag, { resolve, session, slot }));
     return { tag, frame: this.#lastFrame, outcome };
   }
