@@ -14,19 +14,15 @@ start_in() {
         --rebalance false
 }
 
-# from REGION ARGUMENT...: runs a client in a region, with the program of that region's node.
+# from REGION ARGUMENT...: runs a client in a region. It is the x86-64 program, because an emulated one takes seconds.
 from() {
-    local latitude=("$X86")
-    [ "$1" != arm ] || latitude=("${ARM[@]}")
-    "${latitude[@]}" "${@:2}" --region "$1" --to "${addresses[$1]}" --timeout 60s
+    "$X86" "${@:2}" --region "$1" --to "${addresses[$1]}" --timeout 60s
 }
 
-# serves REGION LEVEL KEY VALUE SERVER: succeeds if a client in REGION reads the value from the node in region SERVER.
+# serves REGION LEVEL KEY VALUE: succeeds if the node of that region serves the value from its own replica.
 serves() {
-    local printed
-    printed=$(from "$1" get "$3" --keyspace mixed --level "$2" --receipt short 2>&1)
-    echo "$printed"
-    [[ $printed == "$4"$'\n'"$2 from n"?" ($5)"* ]]
+    from "$1" get "$3" --keyspace mixed --level "$2" --receipt short 2>&1 | tee get.out
+    grep -qxF "$4" get.out && grep -q "^$2 from n. ($1)" get.out
 }
 
 lead_from() {
@@ -64,7 +60,7 @@ for leader in arm eu; do
             if [ "$level" = strict ]; then
                 expect "$value" from "$reader" get "$key" --keyspace mixed --level strict
             else
-                wait_until 60 serves "$reader" "$level" "$key" "$value" "$reader"
+                wait_until 60 serves "$reader" "$level" "$key" "$value"
             fi
         done
     done
@@ -79,5 +75,5 @@ from eu admin status --wait 3m >> client.log
 expect 2008 from arm count --keyspace mixed --level sequential
 
 step "the replicas have equal checksums"
-from arm admin audit --wait 2m || fail "the audit exited with $?"
+client admin audit --wait 2m || fail "the audit exited with $?"
 for region in "${!addresses[@]}"; do stop "$region"; done

@@ -10,6 +10,8 @@ X86=$(realpath --canonicalize-missing "${PACKAGE_TEST_X86:-${1:-}/../../dist/lat
 source "$(dirname "$0")/../lib.sh"
 
 need_debian qemu-aarch64 qemu-user
+# This processor has only ARMv8.0. The default one has every extension, some of which qemu emulates slowly.
+export QEMU_CPU=cortex-a72
 ARM=(qemu-aarch64 -L "$RELEASE/image" "$RELEASE/latitude")
 
 need_x86() {
