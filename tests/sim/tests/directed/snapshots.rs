@@ -85,12 +85,9 @@ fn an_interrupted_snapshot_ends_with_its_cancelled_move() {
         ensure!(snapshot(&host).await?.is_some_and(|snapshot| snapshot.bytes > 0), "no rows yet");
         Ok(())
     });
+    // The cluster cancels a move whose target is down.
     cluster.crash(to, Crash::Killed);
     cluster.run_for(Duration::from_secs(5)).unwrap();
-    run_near(&mut cluster, from, |host| async move {
-        host.client.admin().cancel_move(DEFAULT).await?;
-        Ok(())
-    });
     eventually(&mut cluster, from, |host| async move {
         ensure!(snapshot(&host).await?.is_none(), "the snapshot is still listed");
         Ok(())
