@@ -23,8 +23,8 @@ printing = threading.Lock()
 def plant(fault):
     """Breaks the SDK, so that the suite can show that it notices."""
     if fault == "new-id":
-        send = _call.Call.send
-        _call.Call.send = lambda call: (call._command.ClearField("id"), send(call))[1]
+        send = _call.Call._send
+        _call.Call._send = lambda call: (call._command.ClearField("id"), send(call))[1]
     elif fault == "drop-token":
         leave = _session.Slots.leave
         _session.Slots.leave = lambda slots, session, slot, token: leave(slots, session, slot, b"")
