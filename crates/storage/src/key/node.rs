@@ -237,6 +237,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_marker_for_checked_hints_keeps_its_stored_key() {
+        assert_eq!(hints_checked(), [19]);
+    }
+
+    #[test]
     fn replicas_and_origins_decode_and_lie_in_their_spans_only() {
         let (replica, visible) = (replica(RangeId(u64::MAX)), visible(NodeId(u32::MAX)));
         assert_eq!(decode_replica(&replica), Some(RangeId(u64::MAX)));

@@ -117,3 +117,16 @@ fn rows(keyspace: KeyspaceId, options: &KeyspaceOptions) -> [(Key, Option<Bytes>
         (key::max_size(keyspace), options.max_size.map(|bytes| bytes.to_string().into())),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_limit_keeps_its_stored_form() {
+        let options = KeyspaceOptions { max_size: Some(1 << 30), ..KeyspaceOptions::default() };
+        let [.., (key, value)] = rows(KeyspaceId(16), &options);
+        assert_eq!(key.as_bytes(), b"next/max-size/0000000016");
+        assert_eq!(value, Some(Bytes::from("1073741824")));
+    }
+}
