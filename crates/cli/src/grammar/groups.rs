@@ -4,7 +4,7 @@ use clap::Command;
 
 use super::HELP_WIDTH;
 
-const GROUPS: [(&str, &str); 6] = [
+pub(super) const GROUPS: [(&str, &str); 6] = [
     ("Keys", "get put delete cas update txn scan count aggregate ttl touch persist"),
     ("Value types", "add reset set map flag"),
     ("Coordination", "watch consume consumer lock elect limit session"),

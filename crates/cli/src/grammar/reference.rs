@@ -7,6 +7,8 @@ use std::{env, fs};
 use clap::builder::PossibleValue;
 use clap::{Arg, Command, Subcommand};
 
+use super::groups::GROUPS;
+
 const PAGE: &str = "docs/reference/commands.md";
 const UPDATE: &str = "UPDATE_GOLDENFILES=1 cargo xtask test grammar::reference";
 
@@ -19,9 +21,12 @@ This page has the client commands of `latitude`. Other pages describe [`start`](
 const KEY_FLAGS: [&str; 3] = ["keyspace", "level", "hex"];
 /// Most commands take all of these, so the page names them together.
 const CONNECTION_FLAGS: [&str; 7] = ["to", "url", "region", "ca", "cert", "key", "user"];
+/// Most commands on keys take all of these, and the connection flags.
+const DATA_FLAGS: [&str; 9] =
+    ["keyspace", "level", "hex", "receipt", "session", "token", "accept", "output", "timeout"];
 const SHARED: &str = "[Shared flags](#shared-flags)";
 
-/// For each flag's row that is on the page, a link to its section.
+/// For each argument's row and each block of examples that is on the page, a link to its section.
 type Described = BTreeMap<String, String>;
 
 fn page() -> String {
@@ -29,7 +34,6 @@ fn page() -> String {
     let root = Command::new("latitude").disable_help_subcommand(true);
     let mut root = crate::Command::augment_subcommands(root);
     root.build();
-    let index: Vec<_> = subcommands(&root).map(index_row).collect();
     let get = root.find_subcommand("get").unwrap();
     let shared: Vec<_> = arguments(get)
         .filter(|argument| argument.get_long().is_some_and(|long| KEY_FLAGS.contains(&long)))
@@ -40,65 +44,96 @@ fn page() -> String {
         "# Commands".to_owned(),
         format!("<!-- Generated from the help by `{UPDATE}`. -->"),
         INTRODUCTION.to_owned(),
-        table("command", &index),
+        index(&root),
         "## Shared flags".to_owned(),
         table("flag", &shared),
         format!("The *connection flags* are `--{}`.", CONNECTION_FLAGS.join("`, `--")),
+        format!("The *data flags* are the connection flags and `--{}`.", DATA_FLAGS.join("`, `--")),
+        "A subcommand also takes the shared flags of its parent command.".to_owned(),
     ];
     let mut described: Described = shared.into_iter().map(|row| (row, SHARED.to_owned())).collect();
     for command in subcommands(&root) {
-        blocks.extend(section(command, command.get_name(), &mut described));
+        blocks.extend(section(command, &root, command.get_name(), &mut described));
     }
     blocks.join("\n\n") + "\n"
 }
 
-/// The Markdown blocks of a command and its subcommands. A flag that is already described is only named.
-fn section(command: &Command, name: &str, described: &mut Described) -> Vec<String> {
+/// The Markdown blocks of a command and its subcommands. Text that is already on the page gets a link.
+fn section(
+    command: &Command,
+    parent: &Command,
+    name: &str,
+    described: &mut Described,
+) -> Vec<String> {
     let level = if name.contains(' ') { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
     let is_preformatted = about.contains("\n  ");
     let about = if is_preformatted { code_block(&about) } else { sentences(&about) };
     let mut blocks = vec![format!("{level} {name}"), about];
-    blocks.push(code_block(&command.clone().render_usage().to_string()));
-    blocks.extend(argument_blocks(command, name, described));
-    let examples = command.get_after_long_help().or(command.get_after_help());
-    blocks.extend(examples.map(|text| code_block(&text.to_string())));
+    let usage = command.clone().render_usage().to_string();
+    // Without operands, the usage would only repeat the heading.
+    if usage.trim_end_matches(" <COMMAND>") != format!("Usage: latitude {name} [OPTIONS]") {
+        blocks.push(code_block(&usage));
+    }
+    let here = format!("As in {}", section_link(name));
+    blocks.extend(argument_blocks(command, parent, &here, described));
+    if let Some(text) = command.get_after_long_help().or(command.get_after_help()) {
+        let examples = code_block(&text.to_string());
+        let link = described.entry(examples.clone()).or_insert_with(|| here.clone());
+        blocks.push(if *link == here { examples } else { format!("{link}: notes and examples.") });
+    }
     for child in subcommands(command) {
-        blocks.extend(section(child, &format!("{name} {}", child.get_name()), described));
+        blocks.extend(section(child, command, &format!("{name} {}", child.get_name()), described));
     }
     blocks
 }
 
-/// A table of the command's own arguments, and links to the flags that earlier sections describe.
-fn argument_blocks(command: &Command, name: &str, described: &mut Described) -> Vec<String> {
-    let here = format!("As in [`{name}`](#{})", name.replace(' ', "-"));
+/// A table of the command's own arguments, and links to those that earlier sections describe.
+fn argument_blocks(
+    command: &Command,
+    parent: &Command,
+    here: &str,
+    described: &mut Described,
+) -> Vec<String> {
+    let parent_rows: Vec<_> = arguments(parent).map(argument_row).collect();
     let mut rows = Vec::new();
-    let mut repeated: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for argument in arguments(command) {
         let row = argument_row(argument);
-        let link = described.entry(row.clone()).or_insert_with(|| here.clone());
-        match argument.get_long() {
-            Some(long) if *link != here => repeated.entry(link.clone()).or_default().push(long),
-            _ => rows.push(row),
+        let link = described.entry(row.clone()).or_insert_with(|| here.to_owned());
+        let is_inherited = *link == SHARED && parent_rows.contains(&row);
+        if *link == here {
+            rows.push(row);
+        } else if !is_inherited {
+            let name = argument.get_long().map_or_else(|| format!("`{argument}`"), flag_name);
+            repeated.entry(link.clone()).or_default().push(name);
         }
     }
     let mut blocks = Vec::new();
     if !rows.is_empty() {
         blocks.push(table("argument", &rows));
     }
-    blocks.extend(repeated.iter().map(|(link, flags)| format!("{link}: {}.", flag_list(flags))));
+    blocks
+        .extend(repeated.into_iter().map(|(link, names)| format!("{link}: {}.", name_list(names))));
     blocks
 }
 
-fn flag_list(flags: &[&str]) -> String {
-    let connects = CONNECTION_FLAGS.iter().all(|flag| flags.contains(flag));
-    let named = flags.iter().copied().filter(|flag| !(connects && CONNECTION_FLAGS.contains(flag)));
-    let mut names: Vec<_> = named.map(|flag| format!("`--{flag}`")).collect();
+/// Lists arguments, with one name for a complete set of data flags or connection flags.
+fn name_list(mut names: Vec<String>) -> String {
+    let connection = CONNECTION_FLAGS.map(flag_name).to_vec();
+    let data = [DATA_FLAGS.map(flag_name).to_vec(), connection.clone()].concat();
     names.sort();
-    if connects {
-        names.push("connection flags".to_owned());
+    for (set, flags) in [("data flags", data), ("connection flags", connection)] {
+        if flags.iter().all(|flag| names.contains(flag)) {
+            names.retain(|name| !flags.contains(name));
+            names.push(set.to_owned());
+        }
     }
     names.join(", ")
+}
+
+fn flag_name(long: &str) -> String {
+    format!("`--{long}`")
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -111,9 +146,24 @@ fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
         .filter(|argument| !argument.is_hide_set() && argument.get_long() != Some("help"))
 }
 
-fn index_row(command: &Command) -> String {
-    let (name, about) = (command.get_name(), command.get_about().unwrap());
-    table_row(&format!("[`{name}`](#{name})"), &sentences(&about.to_string()))
+/// Links to all commands, in the groups of `latitude --help`.
+fn index(root: &Command) -> String {
+    let mut groups: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+    for name in subcommands(root).map(Command::get_name) {
+        let group =
+            GROUPS.iter().position(|(_, members)| members.split(' ').any(|member| member == name));
+        groups.entry(group.unwrap_or(GROUPS.len())).or_default().push(section_link(name));
+    }
+    let mut rows = vec![table_row("subject", "commands"), table_row("---", "---")];
+    for (group, links) in groups {
+        let heading = GROUPS.get(group).map_or("Other", |(heading, _)| *heading);
+        rows.push(table_row(heading, &links.join(", ")));
+    }
+    rows.join("\n")
+}
+
+fn section_link(name: &str) -> String {
+    format!("[`{name}`](#{})", name.replace(' ', "-"))
 }
 
 fn argument_row(argument: &Arg) -> String {
