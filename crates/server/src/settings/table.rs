@@ -129,7 +129,7 @@ settings! {
             bounds: "8MiB"..="1TiB",
         }
 
-        /// Reject writes while the store's disk has less free space than this. 0 disables the check
+        /// Reject writes that add data while the store's disk has less free space than this. 0 disables the check
         free_space_floor: ByteCount { value: "BYTES", default: "512MiB" }
 
         /// The maximum number of requests in flight. Beyond it, only small reserves admit requests

@@ -59,7 +59,7 @@ pub(crate) enum NodeCommand {
     ///
     /// Other nodes replace its replicas immediately. Causal and eventual writes that the node acknowledged
     /// but had not replicated yet are lost. Never restart the node with its old store: the cluster rejects
-    /// it.
+    /// it. The command fails if a member still reaches the node, unless that node is quarantined.
     Forget {
         /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]

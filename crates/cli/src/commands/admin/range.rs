@@ -51,7 +51,7 @@ pub(crate) enum RangeCommand {
     /// Transfer leadership to another replica
     ///
     /// The transfer is temporary: leadership returns automatically to the first replica that `latitude admin
-    /// ranges` lists.
+    /// ranges` lists, unless its node has a fault, such as a slow or full disk.
     TransferLeader(TransferLeaderArgs),
 }
 

@@ -15,7 +15,7 @@ pub(super) const PAUSED: &str =
 /// The subcommands of `latitude admin rebalancer`.
 #[derive(Subcommand, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RebalancerCommand {
-    /// Pause automatic moves and splits. Decommissions continue
+    /// Pause automatic moves and splits. Decommissions and rebuilds of damaged replicas continue
     Pause,
     /// Resume automatic moves and splits
     Resume,
