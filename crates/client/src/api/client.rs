@@ -435,7 +435,7 @@ fn redacted(seeds: &[String]) -> Vec<&str> {
 
 impl Inner {
     pub(crate) fn stopwatch(&self) -> Stopwatch {
-        Stopwatch::new(self.is_simulated)
+        Stopwatch::upper_bound(self.is_simulated)
     }
 
     /// Returns the link to an address, and starts it if necessary.

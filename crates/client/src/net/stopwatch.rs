@@ -3,7 +3,7 @@
 //! HAZARD: Tokio's clock stops while Linux or macOS sleeps, but a lock expires meanwhile. So the stopwatch also reads
 //! the boot clock, and the faster of the two counts.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 
@@ -15,17 +15,31 @@ pub(crate) struct Stopwatch {
     started: Instant,
     /// The boot clock at the start. `None` in a simulation, and on a system without that clock.
     since_boot: Option<Duration>,
+    /// The wall clock at the start, if that clock counts too.
+    pub(crate) wall: Option<SystemTime>,
 }
 
 impl Stopwatch {
     pub(crate) fn new(is_simulated: bool) -> Self {
         let since_boot = if is_simulated { None } else { since_boot() };
-        Self { started: Instant::now(), since_boot }
+        Self { started: Instant::now(), since_boot, wall: None }
+    }
+
+    /// A stopwatch that also reads the wall clock, which may be the only one to count the pause of a virtual machine.
+    /// That clock can jump, so the time can be too long, and can fall again.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a simulated client does not read the wall clock"
+    )]
+    pub(crate) fn upper_bound(is_simulated: bool) -> Self {
+        let wall = if is_simulated { None } else { Some(SystemTime::now()) };
+        Self { wall, ..Self::new(is_simulated) }
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
         let with_sleep = self.since_boot.and_then(|then| since_boot()?.checked_sub(then));
-        self.started.elapsed().max(with_sleep.unwrap_or_default())
+        let with_pauses = self.wall.and_then(|then| then.elapsed().ok());
+        self.started.elapsed().max(with_sleep.max(with_pauses).unwrap_or_default())
     }
 
     /// The time until the stopwatch shows `time`.
@@ -76,9 +90,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_simulated_client_uses_only_the_clock_of_the_runtime() {
-        let stopwatch = Stopwatch::new(true);
+        let stopwatch = Stopwatch::upper_bound(true);
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(stopwatch.since_boot, None);
+        assert_eq!((stopwatch.since_boot, stopwatch.wall), (None, None));
         assert_eq!(stopwatch.until(Duration::from_secs(3)), Duration::from_secs(2));
     }
 }

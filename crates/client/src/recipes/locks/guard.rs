@@ -5,6 +5,7 @@
 //! - Each method of the guard reads the clock itself, so the guard is lost on time even if its task does not run.
 //! - A renewal extends only a term that has not ended, so a lost guard stays lost.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +48,8 @@ struct State {
     term: Option<Term>,
     /// The error of the last renewal, if it failed.
     failure: Option<Error>,
+    /// Set when a check finds the term over, because the wall clock can go back afterwards.
+    has_ended: AtomicBool,
 }
 
 impl Term {
@@ -65,15 +68,25 @@ impl Term {
 }
 
 impl State {
+    fn new(term: Option<Term>) -> Self {
+        Self { term, failure: None, has_ended: AtomicBool::new(false) }
+    }
+
+    fn remaining(&self) -> Duration {
+        let left = self.term.map_or(Duration::ZERO, |term| term.remaining());
+        let had_ended = self.has_ended.fetch_or(left.is_zero(), Ordering::Relaxed);
+        if had_ended { Duration::ZERO } else { left }
+    }
+
     /// The term, unless the lock is lost.
     fn current(&self) -> Option<Term> {
-        self.term.filter(|term| !term.remaining().is_zero())
+        self.term.filter(|_| !self.remaining().is_zero())
     }
 }
 
 impl Guard {
     pub(super) fn start(claim: Claim, fence: u64, term: Term) -> Self {
-        let state = watch::Sender::new(State { term: Some(term), failure: None });
+        let state = watch::Sender::new(State::new(Some(term)));
         let (release, mut released) = oneshot::channel();
         let guard = Self { key: claim.key.clone(), fence, state: state.clone(), release };
         tokio::spawn(async move {
@@ -103,7 +116,7 @@ impl Guard {
 
     /// Returns how long this client holds the lock if no further renewal succeeds. Zero if the lock is lost.
     pub fn remaining(&self) -> Duration {
-        self.state.borrow().term.map_or(Duration::ZERO, |term| term.remaining())
+        self.state.borrow().remaining()
     }
 
     /// Waits until the lock is lost, and returns an error with [`Reason::LockLost`]. It is cancel-safe.
@@ -158,14 +171,14 @@ async fn renew_until_lost(claim: &Claim, fence: u64, state: &watch::Sender<State
     loop {
         let Some(term) = state.borrow().current() else { return };
         term.sent.reach(term.valid / 3).await;
-        let left = term.remaining();
+        let left = state.borrow().remaining();
         if left.is_zero() {
             return;
         }
         match claim.renew(fence, left).await {
             Ok(term) => state.send_modify(|state| {
                 if state.current().is_some() {
-                    *state = State { term, failure: None };
+                    *state = State::new(term);
                 }
             }),
             Err(failure) => {
@@ -173,6 +186,26 @@ async fn renew_until_lost(claim: &Claim, fence: u64, state: &watch::Sender<State
                 state.send_modify(|state| state.failure = Some(failure));
                 sleep(claim.keyspace.client().inner.jittered(RETRY_PAUSE, RETRY_PAUSE)).await;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::client::Client;
+
+    #[tokio::test]
+    async fn a_pause_that_only_the_wall_clock_shows_ends_the_term_forever() {
+        let (sent, valid) =
+            (Client::builder().build().inner.stopwatch(), Duration::from_secs(3600));
+        let mut state = State::new(None);
+        // In the last step, the wall clock is set back.
+        for (pause, is_held) in [(valid / 2, true), (valid, false), (Duration::ZERO, false)] {
+            let mut term = Term { sent, valid };
+            term.sent.wall = sent.wall.map(|wall| wall - pause);
+            state.term = Some(term);
+            assert_eq!(state.current().is_some(), is_held, "{pause:?}");
         }
     }
 }
