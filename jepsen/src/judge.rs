@@ -19,6 +19,7 @@
 //! without an add; map fields, flags and siblings are checked as elements too. All replicas are equal.
 
 mod features;
+mod mismatches;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -141,7 +142,10 @@ fn total(operations: &[Operation]) -> Check {
 
 /// Checks a history of log operations only.
 fn check_log_operations(operations: Vec<Operation>) -> Vec<Check> {
-    let strict: Vec<_> = operations.iter().filter(|op| !is_sequential_read(op)).cloned().collect();
+    let strict = mismatches::as_reads(&operations).map_or_else(wrong_mismatch, |mut operations| {
+        operations.retain(|op| !is_sequential_read(op));
+        linearizable(&operations)
+    });
     let finding = match check_total_order(operations.into_iter().map(as_register).collect()) {
         Ok(Report {
             verdict: sequential::Verdict::Sequential,
@@ -154,7 +158,7 @@ fn check_log_operations(operations: Vec<Operation>) -> Vec<Check> {
         }
         Err(error) => Finding::Unknown(format!("{error:#}")),
     };
-    vec![linearizable(&strict), Check { name: "sequential", finding }]
+    vec![strict, Check { name: "sequential", finding }]
 }
 
 /// Replaces a list by its last element, which uniquely identifies the state of the list.
@@ -189,6 +193,10 @@ fn linearizable(strict: &[Operation]) -> Check {
     Check { name: "linearizable", finding }
 }
 
+fn wrong_mismatch(error: anyhow::Error) -> Check {
+    Check { name: "linearizable", finding: Finding::Broken(format!("{error:#}")) }
+}
+
 /// Checks local-level operations on registers, together with any log operations on the same keys.
 fn check_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
     let report = causal::check_operations(operations, causal::Budget::default());
@@ -201,18 +209,25 @@ fn check_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
         to_check("durability", durability::check_operations(operations, DEFAULT_LEVEL)),
     ];
     if workload == Workload::Mixed {
-        let folds = mixed::infer_folds(operations);
-        let mut strict = linearizable(&mixed::strict(operations, &folds));
-        if folds.len() < FOLDS_MIN && strict.finding == Finding::Holds {
-            let why = format!(
-                "too few operations: strict replies observed {} local writes, but the check needs {FOLDS_MIN}. Run longer",
-                folds.len()
-            );
-            strict.finding = Finding::Unknown(why);
-        }
-        checks.push(strict);
+        checks.push(
+            mismatches::as_reads(operations).map_or_else(wrong_mismatch, check_strict_projection),
+        );
     }
     checks
+}
+
+/// Checks the strict operations of a mixed history, with the local writes that they observed.
+fn check_strict_projection(operations: Vec<Operation>) -> Check {
+    let folds = mixed::infer_folds(&operations);
+    let mut strict = linearizable(&mixed::strict(&operations, &folds));
+    if folds.len() < FOLDS_MIN && strict.finding == Finding::Holds {
+        let why = format!(
+            "too few operations: strict replies observed {} local writes, but the check needs {FOLDS_MIN}. Run longer",
+            folds.len()
+        );
+        strict.finding = Finding::Unknown(why);
+    }
+    strict
 }
 
 fn to_check(name: &'static str, report: promise::Report) -> Check {
