@@ -293,13 +293,20 @@ impl Workload {
             (_, 66..84, Value::Integer(from)) if is_log => {
                 MicroOp::CompareAndSet { key: key(), from: Some(*from), to: number }
             }
-            (_, 66..95, _) if is_log => MicroOp::PutIfAbsent { key: key(), value: number },
             // A read does not identify the delete that it observed, which the checks of `Mixed` and `Causal`
             // would need.
-            (Self::Register, ..) => MicroOp::Delete { key: key() },
-            (Self::Mixed | Self::Causal, ..) => MicroOp::Write { key: key(), value: number },
+            (Self::Register, 90.., _) if may_delete(&key()) => MicroOp::Delete { key: key() },
+            (_, 66..95, _) if is_log => MicroOp::PutIfAbsent { key: key(), value: number },
+            (Self::Register | Self::Mixed | Self::Causal, ..) => {
+                MicroOp::Write { key: key(), value: number }
+            }
         }
     }
+}
+
+/// Selects half of the keys. The check of one order may skip a key with an unknown delete, and needs the other half.
+fn may_delete(key: &str) -> bool {
+    key.ends_with(['0', '1', '2', '3', '4'])
 }
 
 /// The keyspace in which [`Workload::Causes`] has the chains of a shape.
@@ -315,5 +322,26 @@ pub(super) fn keyspace_of(shape: Shape) -> (&'static str, wire::ValueType) {
 impl std::fmt::Display for Workload {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+    use crate::load::keys::Keys;
+
+    #[test]
+    fn half_of_the_registers_are_never_deleted() {
+        let (workload, mut random) = (Workload::Register, SmallRng::seed_from_u64(1));
+        let mut keys = Keys::new(workload.keys()).all();
+        keys.retain(|key| {
+            (0..500).all(|number| {
+                let next = workload.next(key, number, &Value::Absent, Level::Strict, &mut random);
+                !matches!(next, MicroOp::Delete { .. })
+            })
+        });
+        assert_eq!(2 * keys.len(), workload.keys());
     }
 }
