@@ -82,6 +82,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         workloads: args.workloads(),
         faults: args.faults(),
         first_faults: Vec::new(),
+        may_overrun: false,
         ranges: args.ranges,
         probe_ranges: args.soak.then_some(bulk::RANGES),
         watched: Some(Workload::Mixed)

@@ -47,6 +47,8 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// The faults to inject once before those, also in random order.
     pub first_faults: Vec<Fault>,
+    /// Whether the load outlasts `time` if the first faults need longer.
+    pub may_overrun: bool,
     /// The initial number of ranges in each keyspace.
     pub ranges: u32,
     /// The number of ranges in an existing keyspace for the availability probes. `None`: the run creates one.
@@ -215,7 +217,8 @@ async fn inject_faults(
     let mut late = Vec::new();
     let now = || format!("{:>4} s", started.elapsed().as_secs());
     sleep(plan.quiet_time).await;
-    while Instant::now() + plan.fault_time + plan.quiet_time <= until {
+    let required = if plan.may_overrun { left.len() } else { 0 };
+    while made.len() < required || Instant::now() + plan.fault_time + plan.quiet_time <= until {
         // Look for crashed nodes now, because the next fault might restart them.
         if let Some(stopped) = bed.stopped().await {
             return Ok(Finding::Broken(stopped));
@@ -223,7 +226,7 @@ async fn inject_faults(
         bed.sample_usage().await;
         let fits =
             |fault: &Fault| Instant::now() + fault.time(plan.fault_time) + plan.quiet_time <= until;
-        left.retain(fits);
+        left.retain(|fault| made.len() < required || fits(fault));
         if left.is_empty() {
             left.clone_from(&plan.faults);
             // Check again which faults are possible: an upgrade can happen only once.

@@ -43,11 +43,13 @@ pub(crate) async fn soak(args: &Args, bed: &mut Bed, whole: &Plan) -> Result<Fin
             checks.push((name, vec![Check { name: "started", finding: broken(error) }]));
             break;
         }
-        let may_restart = round <= args.rounds.div_ceil(2);
-        let (faults, first_faults) = choose_faults(&whole.faults, &bed.injected, may_restart);
+        let (faults, first_faults) =
+            choose_faults(&whole.faults, &bed.injected, round, args.rounds);
         let plan = Plan {
             faults,
             first_faults,
+            // The last round of each half is the last chance for its faults.
+            may_overrun: [args.rounds.div_ceil(2), args.rounds].contains(&round),
             time: whole.time / args.rounds,
             seed: whole.seed.wrapping_add(round.into()),
             dir: whole.dir.join(format!("round-{round}")),
@@ -68,7 +70,7 @@ pub(crate) async fn soak(args: &Args, bed: &mut Bed, whole: &Plan) -> Result<Fin
     let missing = whole.faults.iter().filter(|fault| !bed.injected.contains(fault));
     let injected = match missing.map(|fault| fault.name()).collect::<Vec<_>>().join(", ") {
         missing if missing.is_empty() => Finding::Holds,
-        missing => Finding::Unknown(format!("time ran out before {missing}")),
+        missing => Finding::Unknown(format!("a failure ended a round before {missing}")),
     };
     let cluster = vec![
         Check { name: "bulk rows intact", finding: intact },
@@ -82,10 +84,18 @@ pub(crate) async fn soak(args: &Args, bed: &mut Bed, whole: &Plan) -> Result<Fin
 }
 
 /// Returns the faults of a round, and those among them that come first because the run still lacks them.
-fn choose_faults(all: &[Fault], injected: &[Fault], may_restart: bool) -> (Vec<Fault>, Vec<Fault>) {
+fn choose_faults(
+    all: &[Fault],
+    injected: &[Fault],
+    round: u32,
+    rounds: u32,
+) -> (Vec<Fault>, Vec<Fault>) {
+    let may_restart = round <= rounds.div_ceil(2);
     let (mut faults, mut first) = (all.to_vec(), all.to_vec());
     faults.retain(|fault| may_restart || !fault.starts_process());
-    first.retain(|fault| fault.starts_process() == may_restart && !injected.contains(fault));
+    first.retain(|fault| {
+        (rounds == 1 || fault.starts_process() == may_restart) && !injected.contains(fault)
+    });
     (faults, first)
 }
 
@@ -156,7 +166,8 @@ mod tests {
     fn missing_faults_come_first_and_late_rounds_restart_no_node() {
         use Fault::{Kill, Move, Pause, Wipe};
         let (all, injected) = ([Kill, Wipe, Pause, Move], [Kill, Pause]);
-        assert_eq!(choose_faults(&all, &injected, true), (all.to_vec(), vec![Wipe]));
-        assert_eq!(choose_faults(&all, &injected, false), (vec![Pause, Move], vec![Move]));
+        assert_eq!(choose_faults(&all, &injected, 2, 4), (all.to_vec(), vec![Wipe]));
+        assert_eq!(choose_faults(&all, &injected, 3, 4), (vec![Pause, Move], vec![Move]));
+        assert_eq!(choose_faults(&all, &injected, 1, 1), (all.to_vec(), vec![Wipe, Move]));
     }
 }
