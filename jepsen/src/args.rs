@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use latitude_checker::availability::Relays;
 use latitude_jepsen::Workload;
+use latitude_jepsen::bed::SOAK_MEMORY;
 use latitude_jepsen::load::RANGES;
 use latitude_jepsen::nemesis::Fault;
 use rand::rngs::SmallRng;
@@ -83,7 +84,7 @@ pub(crate) struct Args {
 
     /// Run one cluster in rounds, with wide-area delay, TLS and more data than the cache, and check that its
     /// use of resources levels off. Changes the defaults to all workloads and `--nemesis all --time 3600
-    /// --ranges 3 --rate 6 --watch-every 0.5`
+    /// --ranges 3 --rate 6 --watch-every 0.5 --detours any`
     #[arg(long, conflicts_with_all = ["to", "judge", "draw", "old", "history", "edn", "report"], help_heading = "Soak run")]
     pub soak: bool,
     /// Number of rounds that share --time
@@ -101,7 +102,7 @@ pub(crate) struct Args {
     pub old: Option<PathBuf>,
     /// The nodes' setting: any, same-regions or off. It decides which partitions they must mask [default: drawn from
     /// the seed; off with --skip-syncs]
-    #[arg(long, value_name = "MODE", default_value_if("skip_syncs", "true", "off"), conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
+    #[arg(long, value_name = "MODE", default_value_if("skip_syncs", "true", "off"), default_value_if("soak", "true", "any"), conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub detours: Option<Relays>,
     /// Extra flag for `latitude start`; may be repeated
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, help_heading = "Cluster")]
@@ -140,7 +141,7 @@ const DRAWN_FAULTS: usize = 5;
 
 /// The limits of a node in a soak run. They are small, so that a modest load reaches them early.
 const SOAK_LIMITS: [(&str, &str); 3] =
-    [("--memory", "256MiB"), ("--cache-size", "8MiB"), ("--snapshot-log-bytes", "1MiB")];
+    [("--memory", SOAK_MEMORY), ("--cache-size", "8MiB"), ("--snapshot-log-bytes", "1MiB")];
 
 /// A choice of faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -267,6 +268,7 @@ mod tests {
         assert_eq!(relays("latitude-jepsen --seed 3"), Relays::Off);
         assert_eq!(relays("latitude-jepsen --seed 3 --detours any"), Relays::Any);
         assert_eq!(relays("latitude-jepsen --seed 1 --skip-syncs"), Relays::Off);
+        assert_eq!(relays("latitude-jepsen --seed 3 --soak"), Relays::Any);
     }
 
     #[test]

@@ -28,8 +28,8 @@ pub const REGIONS: [&str; 3] = [EU, US, AP];
 /// The size of a store's dedicated disk.
 const DISK_MEGABYTES: u64 = 4_096;
 
-/// The number of links that a relay with 2 GiB of memory can carry. With less, only one link is certain.
-const RELAYED_LINKS_MAX: usize = 6;
+/// The `--memory` of a node in a soak run.
+pub const SOAK_MEMORY: &str = "256MiB";
 
 /// The configuration of the cluster to start.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl Bed {
             }
             None => (spec.binary, None),
         };
-        let limits_memory = spec.flags.iter().any(|flag| flag.starts_with("--memory"));
+        let relayed_links_max = relayed_links_max(&spec.flags);
         let builder = ClusterBuilder::new(&binary, &spec.dir)
             .nodes_in(&of_nodes)
             .detours(&spec.detours.to_string())
@@ -146,7 +146,7 @@ impl Bed {
             skips_syncs: spec.skips_syncs,
             upgrade,
             detours: spec.detours,
-            relayed_links_max: if limits_memory { 1 } else { RELAYED_LINKS_MAX },
+            relayed_links_max,
             broken: Vec::new(),
             damaged: None,
             lossy_net,
@@ -276,6 +276,15 @@ impl Bed {
     }
 }
 
+/// The number of links that a relay with these flags can certainly carry. Without a flag, it assumes 2 GiB.
+fn relayed_links_max(flags: &[String]) -> usize {
+    match flags.iter().find_map(|flag| flag.strip_prefix("--memory")) {
+        None => 6,
+        Some(value) if value.strip_prefix('=') == Some(SOAK_MEMORY) => 2,
+        Some(_) => 1,
+    }
+}
+
 fn target(cluster: &Cluster, regions: &[&str], lossy_net: &LossyNet) -> Target {
     let client = |region: &&str| {
         let seeds = cluster.client_addresses(region);
@@ -286,4 +295,15 @@ fn target(cluster: &Cluster, regions: &[&str], lossy_net: &LossyNet) -> Target {
     let nodes = cluster.nodes().iter();
     let nodes = nodes.map(|node| (node.name().to_owned(), node.address().to_string()));
     Target::new(regions.iter().map(client).collect(), nodes.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_of_the_nodes_limits_the_links_that_they_must_relay() {
+        let flags = ["--cache-size=8MiB", "--memory=256MiB", "--memory=128MiB"];
+        assert_eq!(flags.map(|flag| relayed_links_max(&[flag.to_owned()])), [6, 2, 1]);
+    }
 }
