@@ -106,6 +106,10 @@ impl Running {
         &self.addresses
     }
 
+    pub(crate) async fn kill9(&mut self, node: usize) -> Result<()> {
+        self.processes[node].kill9().await.map(drop)
+    }
+
     /// Returns the address of the node that serves writes now, if there is one.
     pub(crate) async fn leader(&self) -> Option<String> {
         match self.peer {

@@ -3,6 +3,7 @@
 //! ```text
 //!   backup, expiry, idle_watch, large, latency, overload, scaling ──▶ Latitude
 //!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
+//!   failover ─▶ Latitude and etcd, side by side
 //! ```
 //!
 //! Each returns one JSON object per measurement, and names the figures that its table shows.
@@ -10,6 +11,7 @@
 mod backup;
 mod connection;
 mod expiry;
+mod failover;
 mod http;
 mod idle_watch;
 mod large;
@@ -69,6 +71,9 @@ pub enum Scenario {
     /// Measure how the CPU time of the busiest node falls as nodes are added
     #[command(after_help = scaling::HELP)]
     Scaling(scaling::ScalingArgs),
+    /// Measure the outage after a killed leader, an isolated leader and one cut link
+    #[command(after_help = failover::HELP)]
+    Failover(turns::TurnArgs),
 }
 
 impl Scenario {
@@ -95,6 +100,7 @@ impl Scenario {
             Self::Latency(args) => Box::pin(latency::measure(args, &this, progress)).await,
             Self::Scaling(args) => Box::pin(scaling::measure(args, &this, progress)).await,
             Self::Transactions(args) => Box::pin(transactions::measure(args, this, progress)).await,
+            Self::Failover(args) => Box::pin(failover::measure(args, this, progress)).await,
             Self::Http(args) => Box::pin(http::measure(args, this, progress)).await,
             Self::Locks(args) => Box::pin(locks::measure(args, this, progress)).await,
         }

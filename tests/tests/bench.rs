@@ -157,6 +157,18 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn each_fault_interrupts_the_puts_of_the_node_that_loses_its_leader() -> Result<()> {
+    let rows = json_lines("bench failover --rounds 1 --seconds 2 --output json")?;
+    let regions: Vec<_> = rows.iter().filter_map(|row| row["region"].as_str()).collect();
+    ensure!(regions.join(" ") == "eu ap eu ap eu us ap", "{rows:?}");
+    // An election and a detour both need the round trip of 220 ms between eu and ap.
+    for row in rows.iter().filter(|row| row["region"] == "eu") {
+        ensure!(row["outage_seconds"].as_f64() > Some(0.2), "{row}");
+    }
+    Ok(())
+}
+
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {

@@ -100,7 +100,7 @@ async fn turn(
     turn.end(row, &took, progress).await
 }
 
-struct Request {
+pub(super) struct Request {
     method: Method,
     url: Url,
     body: Bytes,
@@ -109,7 +109,7 @@ struct Request {
 }
 
 impl Request {
-    fn new(address: &str, is_etcd: bool, is_put: bool, number: u32) -> Result<Self> {
+    pub(super) fn new(address: &str, is_etcd: bool, is_put: bool, number: u32) -> Result<Self> {
         let (key, mut value) = (format!("key{number}"), vec![0_u8; VALUE_LEN]);
         StdRng::seed_from_u64(number.into()).fill_bytes(&mut value);
         let mut fields = json!({ "key": BASE64.encode(&key) });
@@ -127,7 +127,7 @@ impl Request {
         Ok(Self { method, url, body: body.into(), response_len_min })
     }
 
-    async fn send(&self, pool: &Client) -> Result<()> {
+    pub(super) async fn send(&self, pool: &Client) -> Result<()> {
         let Self { method, url, body, response_len_min } = self;
         let response = pool.request(method.clone(), url.clone()).body(body.clone()).send().await?;
         let (status, content) = (response.status(), response.bytes().await?);

@@ -21,22 +21,31 @@ use crate::run::Progress;
 use crate::target::{Target, TemporaryClusters};
 
 #[derive(Args, Debug)]
-pub(super) struct TurnArgs {
+pub struct TurnArgs {
     /// Measured duration of each round
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u32).range(1..=3_600))]
     pub(super) seconds: u32,
     /// Number of rounds
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
     pub(super) rounds: u32,
-    /// Binaries to compare in alternating rounds: builds of Latitude, or `etcd` [default: this program]
+    /// Binaries to compare: builds of Latitude, or `etcd` [default: this program]
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     binary: Vec<PathBuf>,
     /// Parent directory for the temporary cluster's stores [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
 }
 
 impl TurnArgs {
+    /// The programs to measure. `this` is the default.
+    pub(super) fn binaries(&self, this: PathBuf) -> Result<Vec<PathBuf>> {
+        ensure!(
+            self.binary.iter().all(|binary| Peer::of(binary) != Some(Peer::Redis)),
+            "redis does not support this measurement: pass builds of Latitude, or etcd"
+        );
+        Ok(if self.binary.is_empty() { vec![this] } else { self.binary.clone() })
+    }
+
     /// Starts a cluster of each binary. Those of Latitude get a keyspace of one range.
     pub(super) async fn start(
         &self,
@@ -56,11 +65,7 @@ impl TurnArgs {
         keyspaces: &[CreateKeyspaceRequest],
         progress: Progress<'_>,
     ) -> Result<Vec<Subject>> {
-        ensure!(
-            self.binary.iter().all(|binary| Peer::of(binary) != Some(Peer::Redis)),
-            "redis does not support this measurement: pass builds of Latitude, or etcd"
-        );
-        let binaries = if self.binary.is_empty() { vec![this] } else { self.binary.clone() };
+        let binaries = self.binaries(this)?;
         let clusters =
             TemporaryClusters { binaries, dir: self.dir.clone(), nodes: NODES, with_tls: false };
         let subjects = Target::Temporary(clusters).subjects(&[1], Wiring::Direct, progress).await?;

@@ -11,14 +11,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use latitude_testbed::{RoundTrips, Wan};
+use latitude_testbed::{Port, RoundTrips, Wan};
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::{Etcd, StatusReply, StatusRequest, commands_on};
-use crate::peer::{Peer, Running, free_ports};
+use crate::peer::{Peer, Running};
 
 #[derive(Clone, PartialEq, Message)]
 struct MoveLeaderRequest {
@@ -31,9 +31,10 @@ struct MoveLeaderReply {}
 
 /// The members and their links. Dropping it stops both.
 pub(crate) struct DistantEtcd {
-    running: Running,
+    pub(crate) running: Running,
     pub(crate) wan: Wan,
     _relays: JoinSet<()>,
+    _ports: Vec<Port>,
 }
 
 impl DistantEtcd {
@@ -45,7 +46,10 @@ impl DistantEtcd {
             advertised.push(listener.local_addr()?.port());
             listeners.push(listener);
         }
-        let ports = free_ports(2 * regions.len())?;
+        // Without a reservation, a link or another cluster could take a port before its member listens.
+        let reserved =
+            (0..2 * regions.len()).map(|_| Port::draw()).collect::<Result<Vec<_>, _>>()?;
+        let ports: Vec<_> = reserved.iter().map(|port| port.address().port()).collect();
         let (for_clients, for_peers) = ports.split_at(regions.len());
         let members = regions.iter().zip(for_peers);
         let members: Vec<_> =
@@ -58,7 +62,12 @@ impl DistantEtcd {
             relays.spawn(accept(listener, Routes { links, direct: members[target].1 }));
         }
         let commands = commands_on(program, dir, for_clients, for_peers, &advertised)?;
-        Ok(Self { running: Peer::Etcd.run(commands, dir).await?, wan, _relays: relays })
+        Ok(Self {
+            running: Peer::Etcd.run(commands, dir).await?,
+            wan,
+            _relays: relays,
+            _ports: reserved,
+        })
     }
 
     /// A client in the region of a member, connected to that member.
