@@ -21,9 +21,7 @@ use crate::request_options::RequestOptions;
 use crate::workload::{Step, Workload};
 
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
-/// The number of clients that write the keys before the measurement.
-const PRELOADERS: u64 = 64;
-/// The request options for those writes.
+/// The request options for the writes before the measurement.
 const LOADING: RequestOptions =
     RequestOptions { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
 
@@ -138,6 +136,11 @@ impl Running {
     }
 }
 
+/// The number of clients that write the keys. More of them make larger batches, which shorten a long load.
+fn preloaders(keys: u64) -> u64 {
+    (keys / 1_000).clamp(64, 1_000)
+}
+
 /// Writes every key once.
 ///
 /// # Errors
@@ -148,12 +151,12 @@ pub(crate) async fn preload(
     seed: u64,
 ) -> Result<()> {
     const ATTEMPTS: u32 = 5;
-    let mut loading = JoinSet::new();
-    for (first, connection) in (0..PRELOADERS).zip(connections.iter().cycle()) {
+    let (mut loading, clients) = (JoinSet::new(), preloaders(common.keys.len()));
+    for (first, connection) in (0..clients).zip(connections.iter().cycle()) {
         let (common, connection) = (Arc::clone(common), connection.client(LOADING));
         let mut rng = SmallRng::seed_from_u64(seed ^ first);
         loading.spawn(async move {
-            for index in (first..common.keys.len()).step_by(PRELOADERS as usize) {
+            for index in (first..common.keys.len()).step_by(clients as usize) {
                 let (value, mut attempt) = (common.values.next(&mut rng), 1);
                 let put = || {
                     connection.execute(
@@ -180,6 +183,11 @@ pub(crate) async fn preload(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_long_load_gets_more_clients() {
+        assert_eq!([1, 64_000, 65_000, 2_000_000].map(preloaders), [64, 64, 65, 1_000]);
+    }
 
     #[test]
     fn values_have_their_size_and_differ() {

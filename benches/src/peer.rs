@@ -73,11 +73,10 @@ impl Peer {
         for (at, command) in commands.iter().enumerate() {
             processes.push(Process::spawn(command, &dir.join(format!("{}.log", at + 1)))?);
         }
-        let mut running = Running { peer: self, processes, addresses, address: String::new() };
+        let mut running = Running { peer: self, processes, addresses };
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            if let Some(address) = running.leader().await {
-                running.address = address;
+            if running.leader().await.is_some() {
                 return Ok(running);
             }
             running.check(Instant::now() >= deadline)?;
@@ -93,8 +92,6 @@ pub(crate) struct Running {
     processes: Vec<Process>,
     /// The client address of each node.
     addresses: Vec<String>,
-    /// The address for clients: the leader's, if there are several nodes.
-    address: String,
 }
 
 impl Running {
@@ -118,11 +115,13 @@ impl Running {
         }
     }
 
-    /// Opens a connection. Several etcd clients can share one.
-    pub(crate) fn connect(&self) -> Result<Connection> {
+    /// Opens a connection to the current leader. Several etcd clients can share one.
+    pub(crate) async fn connect(&self) -> Result<Connection> {
+        let address =
+            self.leader().await.with_context(|| format!("{} has no leader", self.peer.name()))?;
         Ok(match self.peer {
-            Peer::Etcd => Connection::Etcd(Etcd::connect(&self.address)?),
-            Peer::Redis => Connection::Redis(Redis::new(&self.address)),
+            Peer::Etcd => Connection::Etcd(Etcd::connect(&address)?),
+            Peer::Redis => Connection::Redis(Redis::new(&address)),
         })
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, try_join_all};
 use latitude_client::Reason;
 use latitude_client::wire::CreateKeyspaceRequest;
 
@@ -138,11 +138,15 @@ async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Resul
     let common = Arc::new(Common { keys: Keys::new(load.keys), values });
     let mut sides = Vec::new();
     for subject in subjects {
-        let connections = connect(&subject, load).await?;
+        let mut connections = connect(&subject, load).await?;
         let ranges = load.ranges.first().copied().unwrap_or(1);
         subject.warn_of_other_ranges(&load.keyspace, ranges, progress).await;
         progress(&format!("writing {} keys", load.keys));
         preload(&common, &connections, load.seed).await?;
+        if subject.peer().is_some() {
+            // A long load can move etcd's leader.
+            connections = connect(&subject, load).await?;
+        }
         sides.push(Side { subject, connections });
     }
     let mut rounds = Vec::new();
@@ -185,7 +189,7 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Connection>> {
     let most = load.clients.iter().copied().max().context("--clients needs at least one count")?;
     let connections = load.connections.min(most.max(1)) as usize;
     if let Some(peer) = subject.peer() {
-        return (0..connections).map(|_| peer.connect()).collect();
+        return try_join_all((0..connections).map(|_| peer.connect())).await;
     }
     let client = |region: &str| {
         let client = subject.client().seeds(&subject.addresses).region(region).timeout(TIMEOUT);

@@ -190,14 +190,14 @@ async fn side(options: &Options, subject: Subject) -> Result<Side> {
         prepare(&subject.creator(), &options.keyspace, options.record_type, ranges).await?;
         await_stable_leaders(&latitude(&regions[0])).await?;
     }
-    let connection = |region: &str| match subject.peer() {
+    let connection = async |region: &str| match subject.peer() {
         None => Ok(Connection::Latitude(latitude(region).keyspace(&options.keyspace))),
-        Some(peer) => peer.connect(),
+        Some(peer) => peer.connect().await,
     };
     let mut places = Vec::new();
     for region in regions {
         let connections =
-            (0..options.connections).map(|_| connection(&region)).collect::<Result<_>>()?;
+            try_join_all((0..options.connections).map(|_| connection(&region))).await?;
         places.push(RegionConnections { region, connections });
     }
     Ok(Side { subject, places, records: Arc::new(Records::new(options.records)) })
