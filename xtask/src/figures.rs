@@ -31,8 +31,15 @@ const TEMPLATE: &str = include_str!("figures/page.template");
 const CHART: &str = "docs/images/regions.svg";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
-const PARTS: [(&str, &str); 12] = [
-    ("regions", "--wide-area BOTH"),
+const PARTS: [(&str, &str); 17] = [
+    ("regions", "--wide-area --parts requests BOTH"),
+    ("queries", "--wide-area --parts queries,orders PHASE"),
+    ("failover", "failover TRIALS BOTH"),
+    // Each of these clusters has the machine alone, so that its compactions slow no other. etcd runs between the two,
+    // because the machine's speed drifts.
+    ("long-1", "--level strict,causal --ranges 1 LONG"),
+    ("long-etcd", "--level strict LONG --binary PATH/etcd"),
+    ("long-64", "--level strict,causal --ranges 64 LONG"),
     ("strict", "--workload put,get --ranges 1,64 --clients 64 LOAD TURNS BOTH"),
     ("causal", "--workload put --level causal --ranges 1,64 --clients 64 LOAD TURNS BOTH"),
     ("single", "--workload put --clients 1 LOAD TURNS BOTH"),
@@ -46,7 +53,8 @@ const PARTS: [(&str, &str); 12] = [
     ("large", "large ROWS --phases gets,restart,strict,causal,backup PHASE"),
 ];
 
-/// Stands for the two programs, so that the page shows no path of the machine.
+/// These stand for the programs, so that the page shows no path of the machine.
+const ETCD: &str = "PATH/etcd";
 const PROGRAMS: &str = "latitude,PATH/etcd";
 
 /// Measures the missing parts, and then writes everything for which it has figures.
@@ -145,7 +153,11 @@ impl Arguments {
     fn expand(&self, template: &str) -> String {
         let Self { rounds, seconds, rows, .. } = *self;
         let workloads = vec!["a,b,c,d,e,f"; rounds].join(",");
+        let (long_keys, long_seconds) = (rows.min(1_000_000), 10 * rounds * seconds);
         template
+            .replace("LONG", "--workload put,get --clients 64 --connections 4 --rounds 1 SIZE")
+            .replace("SIZE", &format!("--keys {long_keys} --seconds {long_seconds}"))
+            .replace("TRIALS", &format!("--rounds {} --seconds 10", 2 * rounds - 1))
             .replace("WORKLOADS", &format!("--workload {workloads} --time {seconds}"))
             .replace("LOAD", &format!("--connections 4 --warm-up {}ms", seconds * 250))
             .replace("TURNS", &format!("--rounds {rounds} --seconds {seconds}"))
@@ -193,9 +205,13 @@ fn claim(dir: &Path, build: &str) -> Result<()> {
 /// Writes the command and its output to `file`. After a failure they stay beside it, in `PART.failed`.
 #[expect(clippy::disallowed_methods, reason = "reports the duration of a part")]
 fn measure(latitude: &Path, etcd: &Path, line: &str, file: &Path) -> Result<()> {
-    let programs = format!("{},{}", latitude.display(), etcd.display());
+    let with_paths = |word: &str| match word {
+        PROGRAMS => format!("{},{}", latitude.display(), etcd.display()),
+        ETCD => etcd.display().to_string(),
+        _ => word.to_owned(),
+    };
     let mut bench = Command::new(latitude);
-    bench.arg("bench").args(line.split(' ').map(|word| word.replace(PROGRAMS, &programs)));
+    bench.arg("bench").args(line.split(' ').map(with_paths));
     let started = Instant::now();
     let ran = bench.args(["--output", "json"]).stderr(Stdio::inherit()).output()?;
     let header =

@@ -81,7 +81,11 @@ impl Rows {
     }
 
     pub(crate) fn median(&self, pointer: &str) -> Result<f64> {
-        Ok(Spread::of(self.figures(pointer)?)?.median)
+        Ok(self.spread(pointer)?.median)
+    }
+
+    pub(crate) fn spread(&self, pointer: &str) -> Result<Spread> {
+        Spread::of(self.figures(pointer)?)
     }
 
     /// Divides each figure by that of the same turn in `other`, because the machine's speed varies.

@@ -8,8 +8,11 @@ use crate::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
 type Render = fn(&Rows) -> Result<String>;
 
 /// Each table with the name of its markers.
-pub(super) const ALL: [(&str, Render); 10] = [
+pub(super) const ALL: [(&str, Render); 13] = [
     ("regions", regions),
+    ("queries", queries),
+    ("failover", failover),
+    ("long", long),
     ("throughput", throughput),
     ("ranges", ranges),
     ("transactions", transactions),
@@ -53,6 +56,76 @@ fn regions(rows: &Rows) -> Result<String> {
 
 fn by_region(rows: &Rows, figure: impl Fn(&Value) -> String) -> String {
     rows.0.iter().map(figure).collect::<Vec<_>>().join(" / ")
+}
+
+fn queries(rows: &Rows) -> Result<String> {
+    let Rows(loads) = rows.select(json!({ "kind": "wide_area_transactions" }))?;
+    let pointers = ["/operation", "/ranges", P50, P99, "/sent", "/wrong", "/errors"];
+    let header = "operation | ranges | median, ms | 99th percentile, ms | sent | wrong | failed";
+    Ok(table(header, loads.iter().map(|load| cells(load, &pointers))))
+}
+
+fn failover(rows: &Rows) -> Result<String> {
+    let mut lines = Vec::new();
+    for first in rows.select(json!({ "kind": "failover", "binary": "etcd", "round": 1 }))?.0 {
+        let trials = rows.select(json!({ "fault": first["fault"], "region": first["region"] }))?;
+        let (ours, latitude) = outage(&trials.select(json!({ "binary": "#1" }))?)?;
+        let (theirs, etcd) = outage(&trials.select(json!({ "binary": "etcd" }))?)?;
+        let case = cells(&first, &["/fault", "/region"]);
+        lines.push(format!("{case} | {} | {etcd}", bold_if(ours > theirs, latitude)));
+    }
+    Ok(table("fault | client | Latitude, s | etcd, s", lines))
+}
+
+/// The median outage of some trials, and their cell.
+fn outage(trials: &Rows) -> Result<(f64, String)> {
+    let Spread { min, median, max } = trials.spread("/outage_seconds")?;
+    let spread = format!("{median:.2} ({min:.2} to {max:.2})");
+    let text = match trials.0.iter().filter(|trial| trial["result"] == "down").count() {
+        0 => spread,
+        down if down == trials.0.len() => "no recovery".to_owned(),
+        down => format!("{spread}, no recovery in {down}"),
+    };
+    Ok((median, text))
+}
+
+/// Failed operations are listed, because they are a result of a long load.
+fn long(rows: &Rows) -> Result<String> {
+    let mut lines = Vec::new();
+    for (level, workload) in
+        [("strict", "put"), ("causal", "put"), ("strict", "get"), ("causal", "get")]
+    {
+        let rounds = rows.select(json!({ "kind": "round", "workload": workload }))?;
+        // A causal get needs no quorum, so it is not compared with a linearizable one.
+        let is_compared = (level, workload) != ("causal", "get");
+        let etcd = rounds.select(json!({ "part": "long-etcd" }))?;
+        if level == "strict" {
+            lines.push(format!("etcd's {workload} |  | {}", long_cells(&etcd, None)?));
+        }
+        for ranges in [1, 64] {
+            let round =
+                rounds.select(json!({ "part": format!("long-{ranges}"), "level": level }))?;
+            let figures = long_cells(&round, is_compared.then_some(&etcd))?;
+            lines.push(format!("{level} {workload} | {ranges} | {figures}"));
+        }
+    }
+    Ok(table(
+        "operation | ranges | per second | ratio | median, ms | 99th percentile, ms | failed",
+        lines,
+    ))
+}
+
+fn long_cells(round: &Rows, etcd: Option<&Rows>) -> Result<String> {
+    let ratio = |pointer: &str| -> Result<Option<f64>> {
+        etcd.map(|etcd| Ok(round.ratio(etcd, pointer)?.median)).transpose()
+    };
+    let rate = ratio(RATE)?.map(|ratio| bold_if(ratio < 1.0, format!("{ratio:.2}")));
+    let mut cells = vec![number(round.median(RATE)?), rate.unwrap_or_default()];
+    for pointer in ["/latency_us/p50", "/latency_us/p99"] {
+        cells.push(bold_if(ratio(pointer)? > Some(1.0), number(round.median(pointer)? / 1e3)));
+    }
+    cells.push(cell(&round.0[0], "/errors"));
+    Ok(cells.join(" | "))
 }
 
 fn throughput(rows: &Rows) -> Result<String> {
@@ -257,6 +330,29 @@ fn grouped(count: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_round_shows_its_losses_and_its_failures() {
+        let round = |rate: u32, p50: u32, p99: u32| {
+            let latency = json!({ "p50": p50, "p99": p99 });
+            Rows(vec![
+                json!({ "operations_per_second": rate, "latency_us": latency, "errors": { "A": 2 } }),
+            ])
+        };
+        let (ours, etcd) = (round(50, 1_000, 30_000), round(100, 2_000, 9_000));
+        assert_eq!(long_cells(&ours, Some(&etcd)).unwrap(), "50 | **0.50** | 1.0 | **30** | 2 `A`");
+        assert_eq!(long_cells(&ours, None).unwrap(), "50 |  | 1.0 | 30 | 2 `A`");
+    }
+
+    #[test]
+    fn an_outage_without_an_end_is_marked() {
+        let up = json!({ "outage_seconds": 1, "result": "up" });
+        let down = json!({ "outage_seconds": 9, "result": "down" });
+        let text = |trials: [&Value; 3]| outage(&Rows(trials.map(Value::clone).into())).unwrap().1;
+        assert_eq!(text([&up; 3]), "1.00 (1.00 to 1.00)");
+        assert_eq!(text([&up, &down, &up]), "1.00 (1.00 to 9.00), no recovery in 1");
+        assert_eq!(text([&down; 3]), "no recovery");
+    }
 
     #[test]
     fn a_lower_rate_and_a_higher_latency_than_those_of_etcd_are_bold() {
