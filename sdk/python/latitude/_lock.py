@@ -9,7 +9,7 @@ from typing import Self
 from . import _background
 from ._call import Context
 from ._session import Session
-from ._wait import ThreadWaiter, now, run
+from ._wait import ThreadWaiter, now, real_wall, run
 from .errors import LatitudeError, LockLostError, may_pass
 from .ops import Data, Seconds, encode, milliseconds
 from .v1 import latitude_pb2 as pb
@@ -18,11 +18,14 @@ from .v1 import latitude_pb2 as pb
 class Guard:
     """A lock that this process has taken."""
 
-    def __init__(self, context: Context, take: pb.Command, result: pb.LockResult, sent: float) -> None:
+    def __init__(
+        self, context: Context, take: pb.Command, result: pb.LockResult, sent: float, sent_wall: float
+    ) -> None:
         self.fence = result.fence
         """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
         self._context, self._take, self._pid = context, take, os.getpid()
         self._valid_until = sent + result.valid_ms / 1000
+        self._valid_until_wall = sent_wall + result.valid_ms / 1000
         self._ended = threading.Event()
         self._is_released = False
         _background.thread(lambda: self._renew(sent), "latitude lock").start()
@@ -32,7 +35,8 @@ class Guard:
         """Once it is False, it stays so. A forked child does not hold its parent's locks."""
         if os.getpid() != self._pid:
             return False
-        if now() >= self._valid_until:
+        # HAZARD: only the wall clock may have counted the pause of a virtual machine.
+        if now() >= self._valid_until or real_wall() >= self._valid_until_wall:
             self._ended.set()
         return not self._ended.is_set()
 
@@ -73,7 +77,7 @@ class Guard:
         renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
         command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)
         while not self._ended.wait(sent + (self._valid_until - sent) / 3 - now()) and self.held:
-            sent = now()
+            sent, sent_wall = now(), real_wall()
             try:
                 result = run(context.execute(command, self._valid_until)).lock
             except LatitudeError:
@@ -82,6 +86,7 @@ class Guard:
                 self._ended.set()
                 return
             self._valid_until = sent + result.valid_ms / 1000
+            self._valid_until_wall = sent_wall + result.valid_ms / 1000
 
 
 def command(keyspace: str, name: Data, value: Data, ttl: Seconds) -> pb.Command:
@@ -90,11 +95,11 @@ def command(keyspace: str, name: Data, value: Data, ttl: Seconds) -> pb.Command:
 
 
 async def take(context: Context, request: pb.Command, timeout: float) -> Guard | None:
-    sent = now()
+    sent, sent_wall = now(), real_wall()
     result = (await context.execute(request, sent + timeout)).lock
     if not result.applied:
         return None
-    guard = Guard(context, request, result, sent)
+    guard = Guard(context, request, result, sent, sent_wall)
     if guard.held:
         return guard
     await guard.release()

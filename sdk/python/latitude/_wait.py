@@ -28,6 +28,9 @@ def _clock(platform: str) -> Callable[[], float]:
 now = _clock(sys.platform)
 # The time of day. It may be the only clock that counts the pause of a virtual machine.
 wall = time.time if sys.platform == "win32" else functools.partial(time.clock_gettime, time.CLOCK_REALTIME)
+_LINUX_REALTIME_COARSE = 5
+# The time of day from a clock that time-machine does not fake in tests. Without such a clock, it is `now`.
+real_wall = functools.partial(time.clock_gettime, _LINUX_REALTIME_COARSE) if sys.platform == "linux" else now
 # The wait for a reply ends at a multiple of this time, so that calls share timers.
 _TICK_SECONDS = 0.02
 

@@ -1,10 +1,12 @@
 """Tests of the clock that need control of time. The conformance suite runs them."""
 
+import sys
 import time
 import unittest
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
-from latitude import _ids, _wait
+from latitude import _ids, _lock, _wait
+from latitude.v1.latitude_pb2 import Command, LockResult
 from latitude.v1.types_pb2 import OperationId
 
 START = 1_000_000
@@ -31,6 +33,17 @@ class Clock(unittest.TestCase):
                 ids.observe(START << 22)
                 ids.begin(write)
                 self.assertEqual((write.birth >> 22, ids.epoch()), (START, epoch))
+
+    def test_a_pause_that_only_the_wall_clock_shows_ends_a_guard_forever(self) -> None:
+        with patch.object(_lock, "real_wall") as wall, patch.object(_lock.Guard, "_renew"):
+            guard = _lock.Guard(Mock(), Command(), LockResult(valid_ms=3_600_000), _wait.now(), START)
+            for pause, is_held in (3599, True), (3600, False), (0, False):
+                wall.return_value = START + pause
+                self.assertEqual(guard.held, is_held)
+
+    @unittest.skipUnless(sys.platform == "linux", "other systems have no such clock")
+    def test_the_second_clock_of_a_guard_is_the_time_of_day(self) -> None:
+        self.assertAlmostEqual(_wait.real_wall(), time.time(), delta=60)
 
     def test_macos_gets_the_clock_that_counts_sleep(self):
         with patch.object(time, "clock_gettime") as read:
