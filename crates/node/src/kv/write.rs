@@ -19,7 +19,7 @@ use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Ti
 
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
-use crate::kv::request::{Operation, WriteId};
+use crate::kv::request::WriteId;
 use crate::kv::serve::Serving;
 use crate::kv::write_ids::OwnId;
 
@@ -44,17 +44,19 @@ impl Accepted<'_> {
 impl<'a> Serving<'a> {
     /// Checks that this node can accept the write, and gives it an id of this kind if it has none.
     pub(super) async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
-        let Self { kv, handle, request, .. } = *self;
+        let Self { kv, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));
         };
-        may_write(&kv.cluster, handle.id(), &request.operation)?;
+        self.check_free_space(kind)?;
+        check_clock(&kv.cluster)?;
         self.check_size_limit(kind)?;
         self.check_ack_replicas()?;
         if kv.host.throttle.is_active() {
             // Boxed, so that this rare path does not enlarge the future of every command.
             Box::pin(self.throttle(kind, key, op)).await?;
-            may_write(&kv.cluster, handle.id(), &request.operation)?;
+            self.check_free_space(kind)?;
+            check_clock(&kv.cluster)?;
         }
         let (id, own_id) = match request.id {
             Some(id) => (id, None),
@@ -64,6 +66,28 @@ impl<'a> Serving<'a> {
             }
         };
         Ok(Accepted { key, op, context, id, _own_id: own_id })
+    }
+
+    /// Rejects a write if the disk is full.
+    fn check_free_space(&self, kind: OperationKind) -> Result<(), Error> {
+        let Self { kv, handle, request, .. } = *self;
+        // A caller that routes its own requests tries no other node after this error, so a follower redirects it.
+        let is_redirected = || kind == OperationKind::Log && request.no_forward && !handle.leads();
+        // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
+        if kv.host.is_disk_full()
+            && handle.id() != RangeId::META
+            && request.operation.adds_data()
+            && !is_redirected()
+        {
+            Mark::DiskFull.hit();
+            return Err(Error::new(
+                Reason::DiskFull,
+                "free disk space on this node is below the minimum: it accepts only reads and \
+                 deletes until space is freed",
+            )
+            .retry_after(Duration::from_secs(1)));
+        }
+        Ok(())
     }
 
     /// Rejects a write that adds data to a keyspace above its size limit.
@@ -79,18 +103,8 @@ impl<'a> Serving<'a> {
     }
 }
 
-/// Rejects a write if the disk is full or the clock is out of sync.
-fn may_write(cluster: &Cluster, range: RangeId, write: &Operation) -> Result<(), Error> {
-    // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
-    if cluster.host.is_disk_full() && range != RangeId::META && write.adds_data() {
-        Mark::DiskFull.hit();
-        return Err(Error::new(
-            Reason::DiskFull,
-            "free disk space on this node is below the minimum: it accepts only reads and \
-             deletes until space is freed",
-        )
-        .retry_after(Duration::from_secs(1)));
-    }
+/// Rejects a write if the clock is out of sync.
+fn check_clock(cluster: &Cluster) -> Result<(), Error> {
     if cluster.peers.is_unsynced() {
         Mark::FencedWriteRefused.hit();
         return Err(Error::new(

@@ -8,7 +8,7 @@ use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
 
-use super::script::{SECOND, Script, play, put, regions};
+use super::script::{SECOND, Script, layout, play, put, regions, split_at};
 
 const FULL: u64 = 1 << 20;
 
@@ -66,6 +66,20 @@ fn a_preferred_node_gets_no_leader_while_it_is_full_and_then_all_at_once() {
         write_steadily(test, 10, SECOND).await?;
         test.on(|cluster| cluster.set_free_space(3, 1 << 40)).await;
         until_n3_leads(test, 32, 6).await.map(drop)
+    });
+}
+
+#[test]
+fn the_sdk_and_a_node_without_a_replica_find_the_successor_of_a_full_leader() {
+    play(layout(7, 4), split_at(&[]), async |test| {
+        let replicas = test.nodes_of("k").await?;
+        let gateway = (1..=4).find(|node| !replicas.contains(node)).unwrap();
+        test.strict().put("k", "before").await?;
+        test.on(move |cluster| cluster.set_free_space(replicas[0], FULL)).await;
+        sleep(5 * SECOND).await;
+        test.strict().put("k", "routed").await?;
+        test.send(gateway, Level::Strict, put("k", "forwarded")).await?;
+        Ok(())
     });
 }
 
