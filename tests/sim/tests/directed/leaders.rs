@@ -142,17 +142,44 @@ fn a_slow_disk_loses_its_leaders_and_waits_twice_as_long_after_a_relapse() {
     });
 }
 
+/// Lets a node run for only 0.1 s in every 0.7 s, and never returns.
+async fn starve(test: &Script, node: u32) -> Result<()> {
+    loop {
+        test.on(move |cluster| cluster.pause(node)).await;
+        sleep(SECOND * 6 / 10).await;
+        test.on(move |cluster| cluster.resume(node)).await;
+        sleep(SECOND / 10).await;
+    }
+}
+
+#[test]
+fn a_node_without_a_replica_does_not_wait_for_the_redirect_of_a_starved_node() {
+    play(layout(8, 4), split_at(&[]), async |test| {
+        let replicas = test.nodes_of("k").await?;
+        let gateway = (1..=4).find(|node| !replicas.contains(node)).unwrap();
+        let check = async {
+            sleep(23 * SECOND).await;
+            let mut latencies = Vec::new();
+            for _ in 0..20 {
+                let sent = test.host.now();
+                test.send(gateway, Level::Strict, put("k", "v")).await?;
+                latencies.push(test.host.now() - sent);
+                sleep(SECOND / 8).await;
+            }
+ensure!(latencies.iter().all(|took| *took < SECOND / 4), "{latencies:?}");
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            result = check => result,
+            result = starve(test, replicas[0]) => result,
+        }
+    });
+}
+
 #[test]
 fn a_starved_node_loses_its_leaders_and_gets_none_back() {
     led_by_n3(4, 12, async |test| {
-        let starve = async {
-            loop {
-                test.on(|cluster| cluster.pause(3)).await;
-                sleep(SECOND * 6 / 10).await;
-                test.on(|cluster| cluster.resume(3)).await;
-                sleep(SECOND / 10).await;
-            }
-        };
         let check = async {
             until_n3_leads(test, 0, 20).await?;
             sleep(3 * SECOND).await;
@@ -162,7 +189,7 @@ fn a_starved_node_loses_its_leaders_and_gets_none_back() {
         tokio::select! {
             biased;
             result = check => result,
-            result = starve => result,
+            result = starve(test, 3) => result,
         }
     });
 }

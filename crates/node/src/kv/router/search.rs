@@ -144,8 +144,11 @@ impl<'a> Search<'a> {
             self.hint_target = self.known_leader(here).filter(|leader| Some(*leader) != own);
         }
         let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
-        let preferred_leader =
-            record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
+        let preferred_leader = record
+            .voters
+            .first()
+            .map(|first| first.node)
+            .filter(|node| self.wants_leader() && !self.avoids(*node));
         let preferred = [self.hint_target.take(), own, preferred_leader]
             .into_iter()
             .flatten()
@@ -257,6 +260,13 @@ impl<'a> Search<'a> {
         matches!(self.request.plan.route, Route::ThroughLog | Route::ReadIndex)
     }
 
+    /// Whether the request needs the leader, and a node has probably handed over its ranges. Even its redirect may be
+    /// slow, so it comes last unless a hint names it.
+    fn avoids(&self, node: NodeId) -> bool {
+        let state = self.cluster.peers.state(node);
+        self.wants_leader() && (state.declines_leaders || state.is_disk_full)
+    }
+
     /// Returns the nearest other candidate.
     fn nearest(&self, record: &RangeRecord, here: Option<&Replica>) -> Option<NodeId> {
         let active_origins = |handle: &Replica| {
@@ -279,11 +289,14 @@ impl<'a> Search<'a> {
             None => record.replicas().map(|replica| replica.node).collect(),
         };
         let own = self.cluster.node().ok();
-        let others = nodes.into_iter().filter(|node| Some(*node) != own);
+        let others = nodes.iter().copied().filter(|node| Some(*node) != own);
+        let fit = others.clone().filter(|node| !self.avoids(*node));
         // The reads of a moment should stay with the replica that keeps its rows.
         let precision =
             if self.request.moment.is_some() { DISTANCE_PRECISION } else { Duration::ZERO };
-        self.choice.nearest(self.cluster, others, precision)
+        self.choice
+            .nearest(self.cluster, fit, precision)
+            .or_else(|| self.choice.nearest(self.cluster, others, precision))
     }
 
     /// Ends a round in which all reachable nodes were tried: pauses or gives up.
