@@ -26,6 +26,8 @@ impl Rate {
 #[derive(Clone, Debug)]
 pub(super) struct Series {
     ok: Vec<u64>,
+    /// The successes and the failed conditions. Both prove that the level is served.
+    served: Vec<u64>,
     /// The load ran from `first` until `last`. Final reads come after the load, so the idle time
     /// before them is not an outage.
     first: u64,
@@ -37,10 +39,14 @@ pub(super) struct Series {
 impl Series {
     /// `samples` need not be sorted by completion time.
     pub(super) fn new<'a>(samples: impl Iterator<Item = &'a Sample<'a>>) -> Self {
-        let mut series = Self { ok: Vec::new(), first: u64::MAX, last: 0, last_invoked: 0 };
+        let mut series =
+            Self { ok: Vec::new(), served: Vec::new(), first: u64::MAX, last: 0, last_invoked: 0 };
         for sample in samples {
             if sample.outcome == Outcome::Ok {
                 series.ok.push(sample.end);
+            }
+            if matches!(sample.outcome, Outcome::Ok | Outcome::Mismatch) {
+                series.served.push(sample.end);
             }
             if !sample.is_final {
                 series.first = series.first.min(sample.start);
@@ -49,6 +55,7 @@ impl Series {
             series.last_invoked = series.last_invoked.max(sample.start);
         }
         series.ok.sort_unstable();
+        series.served.sort_unstable();
         series
     }
 
@@ -75,15 +82,35 @@ impl Series {
         Duration::from_nanos(longest)
     }
 
-    /// Returns the delay from `time` to the next success. `Err`: there was none, although a client sent a request.
+    /// Returns the delay from `time` to the next served request. `Err`: there was none, although a client sent one.
     /// `Ok(None)`: nothing had succeeded before `time`, or no client sent a request after it.
     pub(super) fn recovery(&self, time: u64) -> Result<Option<Duration>, ()> {
-        let next = self.ok.partition_point(|ok| *ok < time);
-        match self.ok.get(next) {
+        let next = self.served.partition_point(|served| *served < time);
+        match self.served.get(next) {
             _ if next == 0 => Ok(None),
-            Some(ok) => Ok(Some(Duration::from_nanos(ok - time))),
+            Some(served) => Ok(Some(Duration::from_nanos(served - time))),
             None if self.last_invoked >= time => Err(()),
             None => Ok(None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_condition_ends_an_outage_but_an_error_does_not() {
+        let replies =
+            [(1, Outcome::Ok), (11, Outcome::Fail), (12, Outcome::Mismatch), (40, Outcome::Ok)];
+        let samples = replies.map(|(end, outcome)| Sample {
+            level: None,
+            node: "n1",
+            start: end,
+            end,
+            outcome,
+            is_final: false,
+        });
+        assert_eq!(Series::new(samples.iter()).recovery(10), Ok(Some(Duration::from_nanos(2))));
     }
 }
