@@ -220,7 +220,9 @@ async fn prepare(subject: &Subject) -> Result<Vec<RegionClient>> {
     let nodes = subject.regions.iter().zip(&subject.addresses);
     let clients = nodes.map(|(region, node)| {
         let seeds = subject.addresses_from(region);
-        let client = Client::builder().seeds(&seeds).region(region).timeout(TIMEOUT).build();
+        let client = Client::builder().seeds(&seeds).region(region).timeout(TIMEOUT);
+        // A hedged read could be served in another region, which would end the run.
+        let client = client.hedged_reads(false).build();
         let keyspace =
             client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Short).without_session();
         RegionClient {
