@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use latitude_checker::history::{Body, Event};
 use latitude_jepsen::judge::{Check, Finding, worst};
+use latitude_jepsen::nemesis::Fault;
 use latitude_jepsen::report::{self, Figures, Recovery};
 use latitude_jepsen::run::WorkloadResult;
 
 /// With fewer successful operations before or after a fault, a run is inconclusive.
 const OK_MIN: u64 = 20;
+/// The default lease. A restarted follower renews it, and its election timeout begins only afterwards.
+const LEASE: Duration = Duration::from_millis(4_200);
 
 /// The verdict, with all checks.
 pub(crate) struct Verdict {
@@ -55,7 +58,7 @@ fn served(figures: &Figures, within: Duration) -> Finding {
     let mut late = String::new();
     for of in &figures.faults {
         let is_late = match &of.recovery {
-            Recovery::After(time) => *time > within,
+            Recovery::After(time) => *time > recovery_limit(&of.fault.name, within),
             Recovery::Never(_) => true,
             Recovery::Unknown => false,
         };
@@ -74,6 +77,12 @@ fn served(figures: &Figures, within: Duration) -> Finding {
         return Finding::Holds;
     }
     Finding::Broken(format!("not within {} s{late}", within.as_secs_f64()))
+}
+
+/// The time from the end of a fault until every level must be served.
+fn recovery_limit(fault: &str, within: Duration) -> Duration {
+    let restarts_all = [Fault::KillAll, Fault::Power].iter().any(|kind| kind.name() == fault);
+    if restarts_all { within + LEASE } else { within }
 }
 
 fn enough(figures: &Figures) -> Finding {
@@ -149,4 +158,18 @@ pub(crate) fn merged(results: &[WorkloadResult]) -> Vec<Event> {
         event.index = index as u64;
     }
     events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restart_of_all_nodes_at_once_may_take_a_lease_longer() {
+        let limit = |fault: &str| recovery_limit(fault, Duration::from_secs(1)).as_millis();
+        assert_eq!(
+            ["kill-all", "power", "kill", "rolling"].map(limit),
+            [5_200, 5_200, 1_000, 1_000]
+        );
+    }
 }
