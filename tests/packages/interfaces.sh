@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Fails if the proto files, the OpenAPI file or an SDK of this commit break a call of the last release.
 #
-# The tools judge only names and types. `cargo xtask upgrade` and the tests of the SDKs cover behaviour.
+# The tools judge only names and types. `cargo xtask upgrade` and sdks.sh cover behaviour.
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-RELEASED=$(grep -oP '^const RELEASES: .* = \["\K\w+' "$ROOT/xtask/src/upgrade.rs")
+RELEASED=$(last_release)
 export PATH=$PATH:$TOOLS/bin
 
 compare_proto() {
@@ -28,9 +28,8 @@ compare_go() {
 }
 
 compare_python() {
-    python3 -c 'import ensurepip' 2> /dev/null || install_debian python3-venv
-    python3 -m venv venv
-    venv/bin/pip install --quiet --disable-pip-version-check griffe==2.5.0
+    create_venv
+    venv/bin/pip install --quiet griffe==2.5.0
     (cd new && ../venv/bin/griffe check latitude --search sdk/python --against "$RELEASED")
 }
 
@@ -65,17 +64,6 @@ compare_rust() {
 }
 
 git clone --quiet --shared "$ROOT" new
-mkdir old
-git -C new archive "$RELEASED" | tar x -C old
+export_commit "$RELEASED" old
 
-failed=()
-for interface in proto openapi go python typescript rust; do
-    step "$interface"
-    # A condition such as `if` would turn off `set -e` inside the function.
-    set +e
-    (set -e && "compare_$interface")
-    status=$?
-    set -e
-    [ $status = 0 ] || failed+=("$interface")
-done
-[ ${#failed[@]} = 0 ] || fail "these interfaces break calls of $RELEASED, or their tool failed: ${failed[*]}"
+run_each "these interfaces break calls of $RELEASED, or their tool failed" compare_{proto,openapi,go,python,typescript,rust}

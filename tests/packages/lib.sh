@@ -42,6 +42,34 @@ wait_until() {
     done
 }
 
+# run_each MESSAGE FUNCTION...: runs each function in a subshell, also after a failure. Then it fails if any did.
+run_each() {
+    local message=$1 check status failed=()
+    shift
+    for check in "$@"; do
+        step "$check"
+        # A condition such as `if` would turn off `set -e` inside the function.
+        set +e
+        (set -e && "$check")
+        status=$?
+        set -e
+        [ $status = 0 ] || failed+=("$check")
+    done
+    [ ${#failed[@]} = 0 ] || fail "$message: ${failed[*]}"
+}
+
+# Prints the commit of the last release.
+last_release() {
+    grep -oP '^const RELEASES: .* = \["\K\w+' "$ROOT/xtask/src/upgrade.rs"
+}
+
+# export_commit COMMIT DIR [PATH...]: writes the files of a commit into DIR. They get the current time, because cargo
+# would take older files for those that it has already compiled.
+export_commit() {
+    mkdir -p "$2"
+    git -C "$ROOT" archive "$1" "${@:3}" | tar x --touch -C "$2"
+}
+
 need_root() {
     [ "$(id -u)" = 0 ] || fail "this test needs root"
 }
