@@ -3,7 +3,7 @@
 //! ```text
 //!   backup, expiry, idle_watch, large, latency, overload, scaling ──▶ Latitude
 //!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
-//!   failover ─▶ Latitude and etcd, side by side
+//!   failover ─▶ Latitude and etcd, across regions
 //! ```
 //!
 //! Each returns one JSON object per measurement, and names the figures that its table shows.
@@ -73,7 +73,7 @@ pub enum Scenario {
     Scaling(scaling::ScalingArgs),
     /// Measure the outage after a killed leader, an isolated leader and one cut link
     #[command(after_help = failover::HELP)]
-    Failover(turns::TurnArgs),
+    Failover(failover::FailoverArgs),
 }
 
 impl Scenario {

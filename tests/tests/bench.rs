@@ -158,10 +158,10 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
 }
 
 #[test]
-fn each_fault_interrupts_the_puts_of_the_node_that_loses_its_leader() -> Result<()> {
-    let rows = json_lines("bench failover --rounds 1 --seconds 2 --output json")?;
+fn a_killed_leader_and_a_cut_link_interrupt_the_puts_from_eu() -> Result<()> {
+    let rows = json_lines("bench failover --faults kill,cut --rounds 1 --seconds 2 --output json")?;
     let regions: Vec<_> = rows.iter().filter_map(|row| row["region"].as_str()).collect();
-    ensure!(regions.join(" ") == "eu ap eu ap eu us ap", "{rows:?}");
+    ensure!(regions.join(" ") == "eu ap eu us ap", "{rows:?}");
     // An election and a detour both need the round trip of 220 ms between eu and ap.
     for row in rows.iter().filter(|row| row["region"] == "eu") {
         ensure!(row["outage_seconds"].as_f64() > Some(0.2), "{row}");

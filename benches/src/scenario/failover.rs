@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use clap::{Args, ValueEnum};
 use futures::future::try_join_all;
 use latitude_client::wire::{CreateKeyspaceRequest, RegionReplicas};
 use latitude_testbed::{AP, EU, US, Wan};
 use reqwest::Client;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{KEYSPACE, Node};
 use super::http::Request;
@@ -24,9 +25,9 @@ use crate::report::{Column, Figures};
 use crate::run::Progress;
 
 pub(super) const HELP: &str = "\
-Each round starts a cluster for each binary and fault, and measures all of them at once. A cluster has default \
-timeouts, the regions of --wide-area, and its leader in us. The fault kills the leader, isolates it, or cuts its link \
-to eu, and lasts for --seconds. A client at each node starts 20 strict puts a second over HTTP, and uses no other node.
+Each trial has a new cluster with default timeouts, the regions of --wide-area, and its leader in us. \
+The fault kills the leader, isolates it, or cuts its link to eu, and lasts for --seconds. A client at each node \
+starts 20 strict puts a second over HTTP, and uses no other node.
 
   OUTAGE        the longest time without a successful put
   RESULT        `down` if no put succeeded in the last second
@@ -47,49 +48,65 @@ const COLUMNS: &[Column] = &[
 const REGIONS: [&str; NODES] = [EU, US, AP];
 const LEADER: usize = 1;
 const PER_SECOND: u32 = 20;
+/// This timeout bounds the open connections. It lengthens no outage, because later puts are in flight.
+const PUT_TIMEOUT: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(2);
 /// A node is up if a put has succeeded this recently.
 const UP_WITHIN: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Args, Debug)]
+pub struct FailoverArgs {
+    /// Faults to measure at the same time, each in its own cluster
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "kill,isolate,cut")]
+    faults: Vec<Fault>,
+    #[command(flatten)]
+    turns: TurnArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Fault {
     Kill,
     Isolate,
     Cut,
 }
 
-const FAULTS: [(Fault, &str); 3] =
-    [(Fault::Kill, "killed leader"), (Fault::Isolate, "isolated leader"), (Fault::Cut, "cut link")];
+impl Fault {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "killed leader",
+            Self::Isolate => "isolated leader",
+            Self::Cut => "cut link",
+        }
+    }
+}
 
 pub(super) async fn measure(
-    args: &TurnArgs,
+    args: &FailoverArgs,
     this: PathBuf,
     progress: Progress<'_>,
 ) -> Result<Figures> {
-    let (binaries, window) = (args.binaries(this)?, Duration::from_secs(args.seconds.into()));
-    let cases: Vec<_> =
-        (0..binaries.len()).flat_map(|index| FAULTS.map(|fault| (index, fault))).collect();
+    let FailoverArgs { faults, turns } = args;
+    let (binaries, window) = (turns.binaries(this)?, Duration::from_secs(turns.seconds.into()));
     let mut rows = Vec::new();
-    for round in 1..=args.rounds {
-        progress(&format!("round {round} of {}", args.rounds));
-        // No cluster starts or stops while another is measured.
-        let starts = cases
-            .iter()
-            .map(|(index, _)| Box::pin(Cluster::start(&binaries[*index], args.dir.as_ref())));
-        let mut clusters = try_join_all(starts).await?;
-        let trials = clusters
-            .iter_mut()
-            .zip(&cases)
-            .map(|(cluster, (_, (fault, _)))| Box::pin(trial(cluster, *fault, window)));
-        for (outages, (index, (_, fault))) in try_join_all(trials).await?.into_iter().zip(&cases) {
-            let label = Peer::of(&binaries[*index])
+    for round in 1..=turns.rounds {
+        for (index, binary) in binaries.iter().enumerate() {
+            let label = Peer::of(binary)
                 .map_or_else(|| format!("#{}", index + 1), |peer| peer.name().to_owned());
-            for mut row in outages {
+            progress(&format!("round {round} of {}: starting {}", turns.rounds, binary.display()));
+            // No cluster starts or stops while another is measured.
+            let starts =
+                faults.iter().map(|_| Box::pin(Cluster::start(binary, turns.dir.as_ref())));
+            let mut clusters = try_join_all(starts).await?;
+            progress("injecting the faults");
+            let trials = clusters
+                .iter_mut()
+                .zip(faults)
+                .map(|(cluster, fault)| Box::pin(trial(cluster, *fault, window)));
+            for mut row in try_join_all(trials).await?.into_iter().flatten() {
                 row["binary"] = json!(label);
                 row["round"] = json!(round);
-                row["fault"] = json!(fault);
                 rows.push(row);
             }
         }
@@ -109,7 +126,7 @@ async fn trial(cluster: &mut Cluster, fault: Fault, window: Duration) -> Result<
     }
     let load = try_join_all(clients.iter().map(|(_, put, successes)| {
         let request = move |_: u32| async move {
-            if put.send(pool).await.is_ok() {
+            if matches!(timeout(PUT_TIMEOUT, put.send(pool)).await, Ok(Ok(()))) {
                 successes.borrow_mut().push(Instant::now());
             }
             anyhow::Ok(())
@@ -132,6 +149,7 @@ async fn trial(cluster: &mut Cluster, fault: Fault, window: Duration) -> Result<
         let (longest, is_up) = outage(&successes.borrow(), begin, begin + window);
         json!({
             "kind": "failover",
+            "fault": fault.name(),
             "region": region,
             "seconds": window.as_secs(),
             "outage_seconds": longest.as_secs_f64(),

@@ -21,14 +21,14 @@ use crate::run::Progress;
 use crate::target::{Target, TemporaryClusters};
 
 #[derive(Args, Debug)]
-pub struct TurnArgs {
+pub(super) struct TurnArgs {
     /// Measured duration of each round
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u32).range(1..=3_600))]
     pub(super) seconds: u32,
     /// Number of rounds
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
     pub(super) rounds: u32,
-    /// Binaries to compare: builds of Latitude, or `etcd` [default: this program]
+    /// Binaries to compare in alternating rounds: builds of Latitude, or `etcd` [default: this program]
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     binary: Vec<PathBuf>,
     /// Parent directory for the temporary cluster's stores [default: the system's temporary directory]

@@ -166,7 +166,7 @@ fn a_node_without_a_replica_does_not_wait_for_the_redirect_of_a_starved_node() {
                 latencies.push(test.host.now() - sent);
                 sleep(SECOND / 8).await;
             }
-ensure!(latencies.iter().all(|took| *took < SECOND / 4), "{latencies:?}");
+            ensure!(latencies.iter().all(|took| *took < SECOND / 4), "{latencies:?}");
             Ok(())
         };
         tokio::select! {
