@@ -51,7 +51,7 @@ settings! {
         ///
         /// With any, traffic between two regions may cross a third. Without TLS, it avoids a third region that the
         /// placement or a home of any keyspace excludes. With same-regions, the relay must be in the region of one end.
-        /// Traffic within a region never leaves it. Set the same value on every node.
+        /// A detour within a region never leaves it. Set the same value on every node.
         detours: Detours { value: "RELAYS", default: "any" => Detours::Any }
 
         /// Move replicas automatically: to new nodes, off full disks and away from failed nodes
