@@ -19,7 +19,7 @@ pub(crate) fn demo(args: &[String]) -> Result<()> {
         build(&["-p", "latitude-server", "--bin", "latitude"])?
     } else {
         setup(Build::Quick)?;
-        println!("demo: compiling the quick build; on two cores, the first takes 8 to 11 minutes");
+        println!("demo: compiling the quick build; on two cores, the first takes 10 to 20 minutes");
         // The only default feature is jemalloc.
         build_quick(&["--bin", "latitude", "--no-default-features"])?
     };
