@@ -50,7 +50,8 @@ const LINKS: &str = "--workload mixed --detours any --loopback --nodes 3 --time 
     --nemesis cut-link,one-way-link,firewall,flapping,large-packets --report target/jepsen-links.html";
 
 /// The run with sick leaders and damaged tables. Its load is light, because it judges latency.
-const REPAIR: &str = "--workload mixed --loopback --nodes 3 --time 300 --rate 40 --watch-every 0.5 \
+/// With five nodes, some have no replica of a range, and must find its new leader.
+const REPAIR: &str = "--workload mixed --loopback --nodes 5 --time 300 --rate 40 --watch-every 0.5 \
     --nemesis slow-disk-leader,starved-leader,full-leader,flip-filters,flip-footer \
     --report target/jepsen-repair.html";
 
