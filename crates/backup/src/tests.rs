@@ -210,3 +210,10 @@ async fn a_pointer_far_beyond_the_manifests_is_one_error() {
     place.write(LATEST, seal(&u64::MAX).0).await.unwrap();
     assert_eq!(damaged_files(&place).await, [manifest_name(2)]);
 }
+
+#[test]
+fn the_size_limit_of_a_keyspace_keeps_its_stored_form() {
+    let sample: &[u8] = &[0x12, 4, 0xa8, 0x01, 0x80, 0x08];
+    let step: KeyspaceStep = prost::Message::decode(sample).unwrap();
+    assert_eq!(step.settings.max_size_bytes, 1024);
+}
