@@ -71,8 +71,8 @@ impl<'a> Serving<'a> {
     /// Rejects a write if the disk is full.
     fn check_free_space(&self, kind: OperationKind) -> Result<(), Error> {
         let Self { kv, handle, request, .. } = *self;
-        // A caller that routes its own requests tries no other node after this error, so a follower redirects it.
-        let is_redirected = || kind == OperationKind::Log && request.no_forward && !handle.leads();
+        // This error would end the search for the leader, which may have space.
+        let is_redirected = || kind == OperationKind::Log && !handle.leads();
         // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
         if kv.host.is_disk_full()
             && handle.id() != RangeId::META

@@ -70,15 +70,17 @@ fn a_preferred_node_gets_no_leader_while_it_is_full_and_then_all_at_once() {
 }
 
 #[test]
-fn the_sdk_and_a_node_without_a_replica_find_the_successor_of_a_full_leader() {
+fn the_sdk_and_every_node_find_the_successor_of_a_full_leader() {
     play(layout(7, 4), split_at(&[]), async |test| {
-        let replicas = test.nodes_of("k").await?;
-        let gateway = (1..=4).find(|node| !replicas.contains(node)).unwrap();
         test.strict().put("k", "before").await?;
-        test.on(move |cluster| cluster.set_free_space(replicas[0], FULL)).await;
+        let leader = test.range_of("k").await?.leader;
+        test.on(move |cluster| cluster.set_free_space(leader, FULL)).await;
         sleep(5 * SECOND).await;
         test.strict().put("k", "routed").await?;
-        test.send(gateway, Level::Strict, put("k", "forwarded")).await?;
+        // The other SDKs leave the routing to their node. One node is the full one, and one has no replica.
+        for gateway in 1..=4 {
+            test.send(gateway, Level::Strict, put("k", "forwarded")).await?;
+        }
         Ok(())
     });
 }

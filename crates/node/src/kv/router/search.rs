@@ -243,11 +243,9 @@ impl<'a> Search<'a> {
     }
 
     /// Whether the local replica comes first even if it is a follower. Far from its leader, it serves a strict read.
-    /// On a full disk it rejects a write, unless the client could have sent that to the leader.
     fn starts_here(&self, here: Option<&Replica>) -> bool {
-        let reads_here = self.request.plan.route == Route::ReadIndex
-            && here.is_some_and(|handle| handle.distant_leader(self.cluster).is_some());
-        reads_here || self.cluster.host.is_disk_full() && !self.request.relay
+        self.request.plan.route == Route::ReadIndex
+            && here.is_some_and(|handle| handle.distant_leader(self.cluster).is_some())
     }
 
     /// The leader that the local replica follows, if the request needs the leader.

@@ -66,6 +66,20 @@ async fn only_transactions_that_add_data_fail(script: &Script, reason: Reason) -
 }
 
 #[test]
+fn a_full_follower_coordinates_transactions_that_add_data() {
+    play(layout(7, 3), split_at(&["m"]), async |script| {
+        script.on(|cluster| cluster.set_free_space(1, 1 << 20)).await;
+        sleep(5 * SECOND).await;
+        for keys in [["a", "b"], ["c", "x"]] {
+            let writes = keys
+                .map(|key| write(Write::Put(wire::Put { key: key.into(), ..Default::default() })));
+            ensure!(result(script.host.send(1, commit(writes.into())).await)?.applied);
+        }
+        until_settled(script).await
+    });
+}
+
+#[test]
 fn full_disks_accept_transactions_that_add_no_data() {
     play(layout(1, 3), split_at(&["m"]), async |script| {
         fill(script).await?;
