@@ -1,4 +1,4 @@
-//! Measures the service of the other nodes while a leader is sick: slow, starved or short of disk space.
+//! Measures the service of the cluster while a leader is sick: slow, starved or short of disk space.
 //!
 //! ```text
 //!   a keyspace prefers a region ─▶ baseline ─▶ its leader gets sick ─▶ 20 s ─▶ requests at the other nodes
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::service::Service;
 use crate::bed::Bed;
 use crate::judge::Finding;
+use crate::nemesis::Fault;
 use crate::raw::{self, Raw};
 use crate::target::eventually;
 
@@ -36,6 +37,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Clone)]
 struct Member {
     name: String,
     region: String,
@@ -65,12 +67,19 @@ impl Handover {
     }
 
     /// Judges a fault that has just begun and lasts for `time`. Returns the finding and its figures.
-    pub(crate) async fn during(self, hit: &[String], time: Duration) -> (Finding, String) {
+    pub(crate) async fn during(
+        self,
+        fault: Fault,
+        hit: &[String],
+        time: Duration,
+    ) -> (Finding, String) {
         let (sick, others): (Vec<_>, Vec<_>) =
-            self.members.into_iter().partition(|member| hit.contains(&member.name));
+            self.members.iter().cloned().partition(|member| hit.contains(&member.name));
+        // A full node is as fast as before, so it owes its own clients the same service.
+        let gateways = if fault == Fault::FullLeader { &self.members } else { &others };
         sleep(GRACE).await;
         let (service, still_led) = tokio::join!(
-            measure(&others, &self.round_trips, time - GRACE),
+            measure(gateways, &self.round_trips, time - GRACE),
             ranges_led_by(&sick, &others, time - GRACE)
         );
         let figures = format!("before: {}\nfrom {GRACE:?} on: {service}", self.baseline);

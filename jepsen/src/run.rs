@@ -271,7 +271,7 @@ async fn inject_faults(
                 (None, Some(handover)) => {
                     let (sustained, (finding, figures)) = tokio::join!(
                         fault.sustain(bed, &nodes, time, &mut random),
-                        Box::pin(handover.during(&nodes, time))
+                        Box::pin(handover.during(fault, &nodes, time))
                     );
                     sustained?;
                     for line in format!("{figures}\nhandover {finding}").lines() {
