@@ -27,7 +27,8 @@ With one key, prints the value and a newline; --raw and --out give the exact byt
 `key<TAB>value` lines, and escapes backslashes, tabs, newlines and invalid UTF-8. If a key does not exist, prints no \
 value for it and exits with 1.
 
-At strict and sequential, up to 128 keys are read at one moment. More keys are read one by one, with a note on stderr.
+At strict and sequential, up to 128 keys are read at one moment. More keys, or values that exceed one reply, are \
+read one by one, with a note on stderr.
 
 A terminal also shows the remaining time of a key that expires. JSON has it in `expires_at` and `ttl_ms`.
 

@@ -34,7 +34,7 @@ pub(crate) struct StartFlags {
     #[arg(env = variable(&["LATITUDE_FIRST_REGION", "LATITUDE_REGION"]))]
     pub(super) first_region: Option<PlaceName>,
 
-    /// Delay replies, return stale values and drop some replies, as far as each level allows. For testing applications
+    /// Delay replication, return stale values and drop some replies, as far as each level allows. For testing applications
     #[arg(long, env = "LATITUDE_ADVERSARY", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub(super) adversary: bool,
 
