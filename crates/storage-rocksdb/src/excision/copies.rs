@@ -274,6 +274,19 @@ mod tests {
     }
 
     #[test]
+    fn the_names_of_kept_and_rewritten_copies_never_change() {
+        let store = tempfile::tempdir().unwrap();
+        let copies = Copies::of(store.path());
+        let paths = ["1", "2", "rewritten"].map(|name| store.path().join("damaged").join(name));
+        for path in &paths {
+            fs::create_dir_all(path).unwrap();
+        }
+        fs::write(paths[1].join("KEEP"), "").unwrap();
+        copies.prune(|_| true).unwrap();
+        assert_eq!(paths.map(|path| path.exists()), [false, true, false]);
+    }
+
+    #[test]
     fn the_file_of_a_lost_span_keeps_its_format_and_shows_damage() {
         let span = Span { start: b"a".to_vec(), end: b"bc".to_vec() };
         let mut file = encode(Column::Base, &span);
