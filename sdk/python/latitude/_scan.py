@@ -97,9 +97,10 @@ async def marked(
         if buffered and any(row.HasField("typed") for row in page.rows):
             raise invalid("the transaction scans a key after writing it, which only registers allow")
         stored = [Entry(row.key, row, receipt) for row in page.rows if row.key not in deleted][: unread.limit]
-        entries += [entry for entry in stored if entry.key not in buffered]
+        unwritten = [entry for entry in stored if entry.key not in buffered]
+        entries += unwritten
         marks += page.marks
-        size += sum(len(entry.key) + len(entry.raw.value) + entry.raw.typed.ByteSize() for entry in stored)
+        size += sum(len(entry.key) + len(entry.raw.value) + entry.raw.typed.ByteSize() for entry in unwritten)
         _check_size(len(entries), size)
         unread = unread.rest(page, len(stored))
 

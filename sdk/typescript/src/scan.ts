@@ -100,9 +100,10 @@ export async function marked(
       throw invalid("the transaction scans a key after writing it, which only registers allow");
     }
     const stored = page.rows.filter(({ key }) => !deleted.has(key.join())).slice(0, unread.limit);
-    for (const row of stored) if (!written.has(row.key.join())) entries.push({ key: row.key, result: row, reply });
+    const unwritten = stored.filter(({ key }) => !written.has(key.join()));
+    for (const row of unwritten) entries.push({ key: row.key, result: row, reply });
     marks.push(...page.marks);
-    for (const { key, value, typed } of stored) {
+    for (const { key, value, typed } of unwritten) {
       bytes += key.length + (typed ? toBinary(pb.TypedValueSchema, typed) : value).length;
     }
     checkSize(entries.length, bytes);

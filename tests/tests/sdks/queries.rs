@@ -22,6 +22,9 @@ async fn scans_are_snapshots_and_transactions_protect_them() -> Result<()> {
     let (client, url) = (fixture.client(EU), url(&fixture.cluster().client_addresses(EU)[..1]));
     tokio::try_join!(fixture.keyspace("many", 1), fixture.keyspace("large", 1))?;
     fill(&client, "many", 10_001).await?;
+    // Each half is within the limit of a range, so only an SDK can reject the whole.
+    let split = async || Ok(client.admin().split_range("large", "5").await?);
+    eventually("the range splits", split).await?;
     for key in 0..9 {
         client.keyspace("large").put(key.to_string(), vec![b'v'; 500_000]).await?;
     }
@@ -66,7 +69,20 @@ async fn check(sdk: Sdk, fixture: &Fixture, url: &str) -> Result<()> {
     run_script(sdk, &adapter, include_str!("queries.json")).await?;
     let homes = client.admin().homes(&rows).await?;
     ensure!(homes.len() == 1, "{homes:?}");
+    // The Rust SDK counts every row that it receives.
+    if sdk != Sdk::Rust {
+        an_overwritten_row_does_not_count_towards_the_size_of_a_scan(&adapter).await?;
+    }
     a_transaction_reads_several_pages(&adapter).await
+}
+
+/// The function throws after its scan, so that `large` stays unchanged for the other SDKs.
+async fn an_overwritten_row_does_not_count_towards_the_size_of_a_scan(
+    adapter: &Adapter,
+) -> Result<()> {
+    let steps = json!([["put", "large", "0", "small"], ["scan", "large", "", {}], ["throw"]]);
+    let call = json!({"op": "transaction", "args": steps});
+    adapter.expect(call, json!({"runs": 1, "result": {"error": "INTERNAL"}})).await.map(drop)
 }
 
 async fn a_transaction_reads_several_pages(adapter: &Adapter) -> Result<()> {
