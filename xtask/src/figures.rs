@@ -32,7 +32,7 @@ const CHART: &str = "docs/images/regions.svg";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
 const PARTS: [(&str, &str); 17] = [
-    ("regions", "--wide-area --parts requests BOTH"),
+    ("regions", "--wide-area BOTH"),
     ("queries", "--wide-area --parts queries,orders PHASE"),
     ("failover", "failover TRIALS BOTH"),
     // Each of these clusters has the machine alone, so that its compactions slow no other. etcd runs between the two,

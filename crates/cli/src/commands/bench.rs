@@ -145,7 +145,7 @@ pub struct BenchArgs {
         long,
         value_name = "NAME",
         value_delimiter = ',',
-        default_value = "requests,queries,orders",
+        default_value = "requests",
         requires = "wide_area"
     )]
     parts: Vec<WideAreaPart>,
