@@ -208,7 +208,8 @@ impl Failure {
             }
             Reason::ValueTooLarge if is_keyspace_full(error) => return None,
             Reason::ValueTooLarge => {
-                "raise the limit, up to 8 MiB, with `latitude admin keyspace set NAME --value-limit 8MiB`"
+                "split the value over several keys; `latitude admin keyspace set NAME --value-limit 8MiB` allows a \
+                 single value of up to 8 MiB"
             }
             Reason::PositionInvalid | Reason::PositionForeign => {
                 "start a new watch with --initial: omit --from, or remove the position file"
