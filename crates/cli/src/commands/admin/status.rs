@@ -200,7 +200,7 @@ fn status_text(status: &StatusReply) -> String {
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
-        free += ", below --free-space-floor: writes are rejected";
+        free += ", below --free-space-floor: writes are rejected, or sent to a node with space";
     }
     let snapshots =
         format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
@@ -355,7 +355,7 @@ mod tests {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
         assert!(
             status_text(&full)
-                .contains("free space  5 MiB, below --free-space-floor: writes are rejected")
+                .contains("free space  5 MiB, below --free-space-floor: writes are rejected, or")
         );
     }
 
