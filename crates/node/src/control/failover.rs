@@ -71,7 +71,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
             if *known != leader {
                 (*known, *since) = (leader, Instant::now());
             }
-            let Some(place) = place_in_line(&replicas.cluster, handle) else { continue };
+            let Some(place) = place_in_line(&replicas, handle) else { continue };
             if since.elapsed() >= turn * place {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
@@ -125,9 +125,10 @@ fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
     cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
-/// The number of unsuspected voters that come before this node. The preferred leader is first, and voters that
-/// decline leaderships are last.
-fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
+/// The number of unsuspected voters that come before this node. The preferred leader is first. Voters that decline
+/// leaderships come late, and those with a full disk last, because they reject writes.
+fn place_in_line(replicas: &Replicas, handle: &Replica) -> Option<u32> {
+    let Replicas { host, cluster, .. } = replicas;
     let own = handle.group.replica();
     let directory = cluster.catalog.current();
     let record = directory.range(handle.id()).unwrap_or(&handle.record);
@@ -135,9 +136,12 @@ fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let silent = cluster.peers.silences().reported_by(own.node);
     let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
     let mut in_line: Vec<_> = in_line.filter(|voter| !silent.contains(&voter.node)).collect();
-    in_line.sort_by_cached_key(|voter| match **voter == own {
-        true => cluster.declines_leaders(),
-        false => cluster.peers.state(voter.node).declines_leaders,
+    in_line.sort_by_cached_key(|voter| {
+        if **voter == own {
+            return (host.is_disk_full(), cluster.declines_leaders());
+        }
+        let state = cluster.peers.state(voter.node);
+        (state.is_disk_full, state.declines_leaders)
     });
     in_line.into_iter().position(|voter| *voter == own).map(|place| place as u32)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use latitude_client::{Level, wire};
 use latitude_sim::Layout;
+use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
 
@@ -83,6 +84,27 @@ fn the_sdk_and_every_node_find_the_successor_of_a_full_leader() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_full_follower_does_not_succeed_a_dead_leader() {
+    // One of the two followers would be first in line.
+    for place in [1, 2] {
+        play(layout(7, 3), split_at(&[]), async move |test| {
+            let nodes = test.nodes_of("k").await?;
+            let (full, fit) = (nodes[place], nodes[3 - place]);
+            test.on(move |cluster| cluster.set_free_space(full, FULL)).await;
+            sleep(5 * SECOND).await;
+            test.strict().put("k", "before").await?;
+            let before = test.range_of("k").await?;
+            test.on(move |cluster| cluster.crash(nodes[0], Crash::Killed)).await;
+            sleep(5 * SECOND).await;
+            let after = test.range_of("k").await?;
+            let took_one_election = after.term == before.term + 1;
+            ensure!(after.leader == fit && took_one_election, "{before:?} became {after:?}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
