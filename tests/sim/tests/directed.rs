@@ -17,6 +17,7 @@ mod disk;
 mod everyday;
 mod expiry;
 mod expiry_outages;
+mod failover;
 mod firewalls;
 mod full_pages;
 mod health;

@@ -78,6 +78,14 @@ pub(super) const ALL: &[Patch] = &[
         test: "a_busy_key_stays_readable_while_a_link_lags",
     },
     Patch {
+        name: "p38-idle-logs-not-compared",
+        file: "crates/node/src/control/failover.rs",
+        right: "= outranks_a_voter ||",
+        wrong: "=",
+        program: SIM,
+        test: "a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover",
+    },
+    Patch {
         name: "p33-promises-ignored",
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",

@@ -29,8 +29,8 @@ const LATE: Duration = Duration::from_millis(150);
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// It waits this much longer for each lost range: the voter before it has many elections to win.
 const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
-/// The voters of a range that has been idle this long do not compare logs: thousands may lose their leader at
-/// once.
+/// In a range that has been idle this long, the voter with the lowest id does not compare logs: thousands of ranges
+/// may lose their leader at once.
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
 /// Detects lost leaders until the node stops.
@@ -76,7 +76,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
                 campaigns.push(campaign(&replicas.host, handle, leader));
-            } else if is_news && logs_may_differ(&replicas.host, handle) {
+            } else if is_news && has_recent_writes(&replicas.host, handle) {
                 campaign_if_ahead(&replicas, handle, leader);
             }
         }
@@ -84,7 +84,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
     }
 }
 
-fn logs_may_differ(host: &Host, handle: &Replica) -> bool {
+fn has_recent_writes(host: &Host, handle: &Replica) -> bool {
     let (now, written) = (host.clock.hybrid().peek(), handle.group.commit_ts_max().time);
     now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS
 }
@@ -104,7 +104,12 @@ fn campaign_if_ahead(replicas: &Replicas, handle: &Replica, lost: ReplicaId) {
 }
 
 async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
-    if let Err(error) = handle.group.fail_over(lost, logs_may_differ(host, handle)).await {
+    // The range may only seem idle, because this voter missed a write. Its futile campaign would then defeat
+    // that of any voter with a lower id.
+    let own = handle.group.replica();
+    let outranks_a_voter = handle.group.voters().iter().any(|voter| *voter != lost && *voter < own);
+    let compares_logs = outranks_a_voter || has_recent_writes(host, handle);
+    if let Err(error) = handle.group.fail_over(lost, compares_logs).await {
         tracing::debug!(range = %handle.id(), %error, "the failover election failed");
     }
 }

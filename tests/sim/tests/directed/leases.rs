@@ -105,7 +105,7 @@ fn p33_an_early_election_bypasses_no_lease() {
     let far = Duration::from_millis(125);
     let layout = Layout { regions: vec!["eu".into(); 2], far: (far, far), ..Layout::small(3) };
     let mut cluster = founded(layout.with_leases());
-    // Voters compare their logs only in a range with recent writes.
+    // In a range with recent writes, every voter compares logs.
     let leader = (1..=3).find(|node| receipt_at(&mut cluster, *node, put("older")).is_some());
     let leader = leader.expect("the range has a leader");
     let (restarted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
