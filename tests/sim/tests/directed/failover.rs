@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use latitude_client::Level;
+use latitude_rpc::pb::peer::Class;
 use latitude_sim::cluster::Crash;
 use tokio::time::sleep;
 
@@ -18,15 +19,23 @@ fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failo
             test.on(move |cluster| cluster.set_free_space(ahead, 1 << 20)).await;
             // Longer than `WRITTEN_WITHIN_MS`.
             sleep(12 * SECOND).await;
-            ensure!(test.range_of("k").await?.leader == leader);
+            let before = test.range_of("k").await?;
+            ensure!(before.leader == leader);
 
-            test.on(move |cluster| cluster.cut(leader, behind)).await;
+            let lag = 20 * SECOND;
+            test.on(move |cluster| cluster.delay_lane(leader, behind, Class::Raft, lag)).await;
             test.send(leader, Level::Strict, put("k", "v")).await?;
+            // The last voter to suspect the leader is the first to know of a majority, and campaigns first.
+            test.on(move |cluster| cluster.cut(leader, ahead)).await;
+            sleep(SECOND * 2 / 5).await;
             test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
-            let killed = test.host.now();
-            let value = test.strict().get("k").await?.value;
-            let took = test.host.now() - killed;
-            ensure!(value.is_some() && took < 2 * SECOND, "n{behind}: {value:?} after {took:?}");
+            ensure!(test.strict().get("k").await?.value.is_some());
+
+            // One term elects the full voter, and one transfers the range from it.
+            sleep(4 * SECOND).await;
+            let after = test.range_of("k").await?;
+            let wasted_no_term = after.term == before.term + 2;
+            ensure!(after.leader == behind && wasted_no_term, "{before:?} became {after:?}");
             Ok(())
         });
     }
