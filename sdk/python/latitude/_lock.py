@@ -19,8 +19,10 @@ class Guard:
     """A lock that this process has taken."""
 
     def __init__(
-        self, context: Context, take: pb.Command, result: pb.LockResult, sent: float, sent_wall: float
+        self, context: Context, take: pb.Command, result: pb.LockResult, sent: float, sent_wall: float | None = None
     ) -> None:
+        if sent_wall is None:
+            sent_wall = real_wall() - (now() - sent)
         self.fence = result.fence
         """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
         self._context, self._take, self._pid = context, take, os.getpid()

@@ -41,6 +41,13 @@ class Clock(unittest.TestCase):
                 wall.return_value = START + pause
                 self.assertEqual(guard.held, is_held)
 
+    def test_a_guard_that_is_given_no_wall_time_derives_it(self) -> None:
+        with patch.object(_lock, "real_wall", return_value=START) as wall, patch.object(_lock.Guard, "_renew"):
+            guard = _lock.Guard(Mock(), Command(), LockResult(valid_ms=3_600_000), _wait.now() - 600)
+            for pause, is_held in (2900, True), (3001, False):
+                wall.return_value = START + pause
+                self.assertEqual(guard.held, is_held)
+
     @unittest.skipUnless(sys.platform == "linux", "other systems have no such clock")
     def test_the_second_clock_of_a_guard_is_the_time_of_day(self) -> None:
         self.assertAlmostEqual(_wait.real_wall(), time.time(), delta=60)
