@@ -30,7 +30,12 @@ compare_go() {
 compare_python() {
     create_venv
     venv/bin/pip install --quiet griffe==2.5.0
-    (cd new && ../venv/bin/griffe check latitude --search sdk/python --against "$RELEASED")
+    (cd new && ../venv/bin/griffe check latitude --search sdk/python --against "$RELEASED") &> findings ||
+        grep -q '^sdk/python/' findings || fail "griffe: $(cat findings)"
+    # Generated messages take only keywords, whatever their stubs say. A private base class is no interface:
+    # the tool reports separately each member that a class has lost.
+    expect "" sed -E -e '/_pb2\.py:.*__init__.*: Positional parameter was moved$/d' \
+        -e '/: Base class was removed: \[[a-z_.]+\._[A-Za-z]+\] -> /d' findings
 }
 
 compare_typescript() {
@@ -55,8 +60,10 @@ compare_rust() {
     for crate in "${crates[@]}"; do
         "$tool" semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
             --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || grep -q '^Failed in:' findings
-        # The generated wire types may gain fields and variants.
+        # The generated wire types may gain fields and variants. The service between nodes, which the SDK does not
+        # re-export, may gain calls.
         awk '/^--- failure/ { lint = $3; listed = 0 }
+            lint ~ /^trait_(method|associated_type)_added/ && /::peer_server::Peer::/ { next }
             listed && /^  / && !(lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { print lint $0 }
             /^Failed in:/ { listed = 1 }' findings >> breaks
     done
