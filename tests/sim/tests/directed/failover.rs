@@ -1,12 +1,12 @@
 //! Early elections among voters whose logs differ.
 
 use anyhow::ensure;
-use latitude_client::Level;
+use latitude_client::{Level, wire};
 use latitude_rpc::pb::peer::Class;
 use latitude_sim::cluster::Crash;
 use tokio::time::sleep;
 
-use super::script::{SECOND, play, put, regions, split_at};
+use super::script::{SECOND, layout, play, put, regions, split_at};
 
 #[test]
 fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover() {
@@ -36,6 +36,33 @@ fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failo
             let after = test.range_of("k").await?;
             let wasted_no_term = after.term == before.term + 2;
             ensure!(after.leader == behind && wasted_no_term, "{before:?} became {after:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn five_voters_fail_over_early_although_two_missed_the_first_write() {
+    // The positions of the two among the followers, by id. Only the first follower skips the comparison of logs.
+    for positions in [[0, 1], [0, 3], [2, 3]] {
+        let place = vec![wire::RegionReplicas { region: "eu".into(), replicas: 5 }];
+        let keyspace = wire::CreateKeyspaceRequest { place, ..split_at(&[]) };
+        play(layout(1, 5), keyspace, async move |test| {
+            // Longer than `WRITTEN_WITHIN_MS`.
+            sleep(12 * SECOND).await;
+            let leader = test.range_of("k").await?.leader;
+            let followers = Vec::from_iter((1..=5).filter(|node| *node != leader));
+            for behind in positions.map(|position| followers[position]) {
+                let lag = 20 * SECOND;
+                test.on(move |cluster| cluster.delay_lane(leader, behind, Class::Raft, lag)).await;
+            }
+            test.send(leader, Level::Strict, put("k", "v")).await?;
+            test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
+
+            let killed = test.host.now();
+            let value = test.strict().get("k").await?.value;
+            let took = test.host.now() - killed;
+            ensure!(value.is_some() && took < 2 * SECOND, "{positions:?}: {value:?} in {took:?}");
             Ok(())
         });
     }
