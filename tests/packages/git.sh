@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds the program and a user of the SDK from a git URL, outside the checkout and without its compiler flags.
 #
-# This compiles the whole database again. CARGO_TARGET_DIR keeps the build for the next run, and ROCKSDB_LIB_DIR
-# names an optimized RocksDB. Both must be absolute paths.
+# This compiles the whole database again. CARGO_TARGET_DIR keeps the dependencies for the next run, and
+# ROCKSDB_LIB_DIR names an optimized RocksDB. Both must be absolute paths.
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 
@@ -20,7 +20,10 @@ git init --quiet --bare --initial-branch main "$repository"
 git -C "$ROOT" push --quiet --force "$repository" HEAD:refs/heads/main
 
 step "cargo install"
-cargo install --locked --git "$url" --root installed latitude-server
+# Cargo does not look for changes in its own clone, so it would link our crates from a build of any other commit.
+cargo clean --release --workspace --manifest-path "$ROOT/Cargo.toml"
+cargo install --locked --git "$url" --root installed latitude-server 2>&1 | tee install.out
+grep -q 'Compiling.* latitude-node ' install.out || fail "cargo reused an earlier build"
 latitude=installed/bin/latitude
 
 step "version, playground --help"
