@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Ids, Op, Value, ValueType};
+use latitude_crdt::{Content, Ids, Op, Value, ValueType, repeated_removals};
 use latitude_storage::{Column, Kind, Scan, Tier, View, key};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, OperationId, OriginTimestamps, RangeId, Timestamp,
-    WriteTime,
+    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OperationId, OriginTimestamps, RangeId,
+    Timestamp, WriteTime,
 };
 
 use crate::command::Sweep;
@@ -199,7 +199,11 @@ impl<'a> Reader<'a> {
 
     /// Whether the key has visible deltas that the snapshot has not folded.
     pub(crate) fn has_deltas(&self, key: &Key) -> bool {
-        self.visible.of_key(key).iter().any(|delta| !is_folded(delta, &self.meta.origins))
+        self.unfolded_of(key).next().is_some()
+    }
+
+    fn unfolded_of(&self, key: &Key) -> impl Iterator<Item = &Arc<Delta>> + Clone {
+        self.visible.of_key(key).iter().filter(|delta| !is_folded(delta, &self.meta.origins))
     }
 
     /// The key's row as the reader sees it: rewound, with its deltas, and hidden if it is due.
@@ -237,8 +241,7 @@ impl<'a> Reader<'a> {
         key: &Key,
         row: Option<ValueRow>,
     ) -> Result<Option<ValueRow>, ApplyError> {
-        let deltas =
-            self.visible.of_key(key).iter().filter(|delta| !is_folded(delta, &self.meta.origins));
+        let deltas = self.unfolded_of(key);
         let is_touch = |delta: &&Arc<Delta>| matches!(delta.op, Op::Touch(_));
         let mut row =
             self.merge_writes(key, row, deltas.clone().filter(|delta| !is_touch(delta)))?;
@@ -290,6 +293,26 @@ impl<'a> Reader<'a> {
         let row =
             ValueRow { commit_ts, ordinal, version, content: state.content, extensions, deps };
         Ok(Some(row.expiring(lifetime.expires).touched_at(shown.and_then(|row| row.touched()))))
+    }
+
+    /// The ids that a local write at `origin` must list, although deltas of other origins hide them from
+    /// [`Reader::get`].
+    pub fn repeated_removals(
+        &self,
+        key: &Key,
+        op: &Op,
+        origin: NodeId,
+    ) -> Result<Vec<OperationId>, ApplyError> {
+        let (mut own, mut foreign) = (Vec::new(), Vec::new());
+        for delta in self.unfolded_of(key) {
+            let writes = if delta.origin == origin { &mut own } else { &mut foreign };
+            writes.push(delta.write());
+        }
+        if foreign.iter().all(|write| write.removed_ids.is_empty()) {
+            return Ok(Vec::new());
+        }
+        let base = self.stored(key)?.map(|row| row.content).unwrap_or_default();
+        Ok(repeated_removals(op, base.elements(), &own, &foreign))
     }
 
     /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is

@@ -86,6 +86,22 @@ pub(super) const ALL: &[Patch] = &[
         test: "a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover",
     },
     Patch {
+        name: "b20-removals-not-repeated",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "let repeated = match is_remove {",
+        wrong: "let repeated = match false {",
+        program: SIM,
+        test: "a_remove_holds_when_it_is_folded_before_an_earlier_one",
+    },
+    Patch {
+        name: "b20-row-not-a-dependency",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "self.delta_deps(epoch, relies_on)",
+        wrong: "self.delta_deps(epoch, None)",
+        program: SIM,
+        test: "a_remove_holds_at_a_node_whose_log_lacks_an_earlier_one",
+    },
+    Patch {
         name: "p33-promises-ignored",
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",

@@ -111,10 +111,14 @@ impl Serving<'_> {
         Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
-    /// Returns the session's dependencies for a write, without those that are retired, or stable on all replicas.
+    /// Returns the session's dependencies for a write.
     pub(super) fn session_deps(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
-        let mut deps = session.deps().clone();
+        self.deps_to_store(session.deps().clone())
+    }
+
+    /// Returns a write's dependencies without those that are retired, or stable on all replicas.
+    pub(super) fn deps_to_store(&self, mut deps: Dependencies) -> Dependencies {
         let here = &self.kv.streams;
         let replicas = here.applied_by_all();
         deps.forget_stable(&here.stable_among(&deps.seen), |range, _, commit_ts| {

@@ -30,6 +30,8 @@ struct Found {
     epoch: Epoch,
     /// The last commit timestamp of the base.
     base: CommitTimestamp,
+    /// For a remove, the last entry that may have removed elements of the key.
+    relies_on: Option<CommitTimestamp>,
     /// Whether a copy of this write is already folded.
     in_base: bool,
     /// The version of a register, if it was read.
@@ -50,6 +52,7 @@ impl Found {
         is_new.then(|| Self {
             epoch: meta.epoch,
             base: meta.last_commit_ts,
+            relies_on: None,
             in_base: false,
             current_version: None,
             removed_ids: Vec::new(),
@@ -78,13 +81,17 @@ impl Serving<'_> {
             // B12).
             self.wait_for_deps().await?;
         } else if self.removes_local_state(op, !context.is_empty()) {
-            // An eventual write has no dependencies, but it must remove its session's earlier writes
+            // An eventual write ignores its session's dependencies, but must remove the session's earlier writes
             // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
         }
         let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
-        let Found { epoch, base, in_base, current_version, removed_ids } =
+        let Found { epoch, base, relies_on, in_base, current_version, removed_ids } =
             self.find(key, op, context, &id).await?;
+        if let Some(entry) = relies_on {
+            // The origin timestamp must be above the write's dependencies (INV-2).
+            with_deadline(self.give_up_at(), kv.host.clock.merge(entry.time)).await?;
+        }
         let draft = Draft {
             range: handle.id(),
             admitted: origin.admitted,
@@ -95,7 +102,7 @@ impl Serving<'_> {
             level: request.plan.level,
             removed_ids,
             extensions: request.operation.extensions(),
-            deps: if is_causal { self.session_deps() } else { Dependencies::default() },
+            deps: self.delta_deps(epoch, relies_on),
         };
         if id.expires_at() < kv.host.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
@@ -158,6 +165,23 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session, extent: None, moment: None })
     }
 
+    /// The dependencies of the write's delta.
+    ///
+    /// A remove cannot list the ids that have left the base, so it depends on the entry that may have removed them.
+    /// Otherwise its session could read them again at a replica whose log is behind (pitfall B20). This node has that
+    /// entry, so the write does not wait.
+    fn delta_deps(&self, epoch: Epoch, relies_on: Option<CommitTimestamp>) -> Dependencies {
+        let mut deps = match (&self.request.session, self.request.plan.level, relies_on) {
+            (Some(session), Level::Causal, _) => session.deps().clone(),
+            (Some(_), _, Some(_)) => Dependencies::default(),
+            _ => return Dependencies::default(),
+        };
+        if let Some(entry) = relies_on {
+            deps.add_log(self.handle.id(), epoch, entry);
+        }
+        self.deps_to_store(deps)
+    }
+
     /// Reads the state of the write's key on this replica.
     ///
     /// # Errors
@@ -215,8 +239,18 @@ impl Serving<'_> {
         if is_reused {
             return Err(latitude_range::Refusal::IdReused.into_error());
         }
-        let seen = view.read(kv, handle, reader, |reader| reader.get(key).map_err(internal))?;
-        let seen = seen.for_write();
+        let is_remove = self.removes_local_state(op, !context.is_empty());
+        let swept = reader.meta().gc_commit_ts;
+        let read = view.read(kv, handle, reader, |reader| {
+            let repeated = match is_remove {
+                true => reader.repeated_removals(key, op, kv.cluster.node()?).map_err(internal)?,
+                false => Vec::new(),
+            };
+            Ok((reader.get(key).map_err(internal)?, repeated))
+        })?;
+        let (seen, repeated) = read.for_write();
+        let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
+        let relies_on = (is_remove && changed > CommitTimestamp::ZERO).then_some(changed);
         // A put of siblings replaces those that its client has read. Any other write removes the state
         // visible here.
         let current_version = match value_type {
@@ -226,7 +260,7 @@ impl Serving<'_> {
         let seen = seen.map(|row| row.state()).unwrap_or_default();
         let removed_ids = match value_type {
             ValueType::Siblings if !context.is_empty() => context.to_vec(),
-            _ => seen.ids_removed_by(id, op),
+            _ => [seen.ids_removed_by(id, op), repeated].concat(),
         };
         // A retry of an accepted write must succeed like the original.
         let is_known = in_base || in_overlay;
@@ -241,7 +275,7 @@ impl Serving<'_> {
         if !is_known && !seen.has_room_for(value_type, op, &removed_ids) {
             return Err(latitude_range::Refusal::Full.into_error());
         }
-        Ok(Found { epoch, base, in_base, current_version, removed_ids })
+        Ok(Found { epoch, base, relies_on, in_base, current_version, removed_ids })
     }
 
     /// Whether the write removes the state visible here. A write of siblings with a context removes only
