@@ -54,7 +54,7 @@ pub struct Delta {
     pub removed_ids: Vec<OperationId>,
     /// Its TTL.
     pub extensions: Vec<Extension>,
-    /// Its causal dependencies. An eventual write has none, except that a remove depends on the row that it found.
+    /// Its causal dependencies; none for an eventual write.
     pub deps: Dependencies,
 }
 

@@ -96,10 +96,18 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "b20-row-not-a-dependency",
         file: "crates/node/src/kv/write/local.rs",
-        right: "self.delta_deps(epoch, relies_on)",
-        wrong: "self.delta_deps(epoch, None)",
+        right: "is_remove.then_some(changed)",
+        wrong: "false.then_some(changed)",
         program: SIM,
         test: "a_remove_holds_at_a_node_whose_log_lacks_an_earlier_one",
+    },
+    Patch {
+        name: "b20-first-copy-trusted",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "if taken.removes_less {",
+        wrong: "if false && taken.removes_less {",
+        program: SIM,
+        test: "a_remove_holds_after_a_retry_at_a_node_whose_log_lacks_an_earlier_one",
     },
     Patch {
         name: "p33-promises-ignored",

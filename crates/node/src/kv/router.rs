@@ -75,7 +75,7 @@ impl Kv {
         if let Some(session) = &request.session {
             let until = give_up_at(&self.cluster, request.deadline, started);
             if request.plan.level == Level::Eventual && quorum::check_meta(&self.cluster).is_err() {
-                // An eventual request stores nothing of its token, which may name nodes that this node cannot look up.
+                // An eventual request stores no dependencies, so it may name nodes that this node cannot look up.
                 with_deadline(until, self.host.clock.admit_session(session.clock())).await?;
             } else {
                 admit_session(self, session, until).await?;

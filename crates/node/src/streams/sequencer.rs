@@ -1,5 +1,6 @@
 //! Assigns origin timestamps to local writes, and stores the writes in that order (INV-5).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub(crate) struct Accepted {
     pub(crate) admitted: CommitTimestamp,
     /// The write is a retry of a known id, so nothing was stored.
     pub(crate) duplicate: bool,
+    /// The write is a retry, and its first copy, of another origin, lacks an id that the retry would have removed.
+    pub(crate) removes_less: bool,
 }
 
 /// A delta that is queued for the writer.
@@ -93,13 +96,16 @@ impl Streams {
                     let _waiting = Stage::Sync.begin();
                     written.await.unwrap_or_else(|_| Err(stopped()))?;
                     let (delta, admitted) = ((self.inner.node, origin_ts), draft.admitted);
-                    return Ok(Accepted { delta, admitted, duplicate: false });
+                    return Ok(Accepted { delta, admitted, duplicate: false, removes_less: false });
                 }
                 Attempt::Known(delta) => {
                     let _waiting = Stage::Sync.begin();
                     self.durable(&delta).await?;
                     let (at, admitted) = ((delta.origin, delta.origin_ts), delta.admitted);
-                    return Ok(Accepted { delta: at, admitted, duplicate: true });
+                    let listed: BTreeSet<_> = delta.removed_ids.iter().collect();
+                    let removes_less = delta.origin != self.inner.node
+                        && draft.removed_ids.iter().any(|id| !listed.contains(id));
+                    return Ok(Accepted { delta: at, admitted, duplicate: true, removes_less });
                 }
                 Attempt::AtBound => drop(self.inner.clock.now().await?),
             }

@@ -17,14 +17,17 @@ const ELEMENT: Bytes = Bytes::from_static(b"element");
 const DELIVERY: Duration = Duration::from_millis(250);
 
 /// A session on one set. Each of its requests goes to one node.
+#[derive(Clone)]
 struct Caller {
     key: Bytes,
     token: Bytes,
+    /// The id of its writes. If `None`, each gets a new one.
+    id: Option<wire::OperationId>,
 }
 
 impl Caller {
     fn new(key: &str) -> Self {
-        Self { key: key.to_owned().into(), token: Bytes::new() }
+        Self { key: key.to_owned().into(), token: Bytes::new(), id: None }
     }
 
     fn send(
@@ -37,8 +40,9 @@ impl Caller {
         let is_write = !matches!(operation, Operation::Get(_));
         let command =
             wire::Command { token: self.token.clone(), ..command(SETS, level, operation) };
+        let id = self.id.clone();
         let reply = run_near(cluster, node, move |host| {
-            let id = is_write.then(|| new_id(&host, 1));
+            let id = is_write.then(|| id.clone().unwrap_or_else(|| new_id(&host, 1)));
             let command = wire::Command { id, ..command.clone() };
             async move { Ok(host.send(node, command).await) }
         })?;
@@ -79,6 +83,16 @@ fn after_an_add(seed: u64) -> (Cluster, [u32; 3], Caller) {
     (cluster, [leader, near, far], owner)
 }
 
+/// Like [`after_an_add`], but the log has removed the element, and the second follower gets no more entries.
+fn after_a_missed_remove() -> (Cluster, [u32; 2], Caller) {
+    let (mut cluster, [leader, near, far], owner) = after_an_add(83);
+    cluster.partition(leader, far);
+    Caller::new("k").remove(&mut cluster, leader, Level::Strict);
+    cluster.run_for(DELIVERY).unwrap();
+    assert!(!stranger_sees(&mut cluster, near, Level::Causal));
+    (cluster, [near, far], owner)
+}
+
 fn stranger_sees(cluster: &mut Cluster, node: u32, level: Level) -> bool {
     Caller::new("k").sees(cluster, node, level).unwrap()
 }
@@ -116,12 +130,7 @@ fn a_remove_holds_when_it_is_folded_before_an_earlier_one() {
 #[test]
 fn a_remove_holds_at_a_node_whose_log_lacks_an_earlier_one() {
     for level in [Level::Causal, Level::Eventual] {
-        let (mut cluster, [leader, near, far], mut owner) = after_an_add(83);
-        cluster.partition(leader, far);
-        Caller::new("k").remove(&mut cluster, leader, Level::Strict);
-        cluster.run_for(DELIVERY).unwrap();
-        assert!(!stranger_sees(&mut cluster, near, level));
-
+        let (mut cluster, [near, far], mut owner) = after_a_missed_remove();
         owner.remove(&mut cluster, near, level);
         let behind = Err(Reason::ReplicaBehind);
         assert_eq!(owner.sees(&mut cluster, far, Level::Causal), behind, "{level}");
@@ -135,4 +144,42 @@ fn a_remove_holds_at_a_node_whose_log_lacks_an_earlier_one() {
         cluster.run_for(Duration::from_secs(5)).unwrap();
         assert_eq!(owner.sees(&mut cluster, far, Level::Causal), Ok(false), "{level}");
     }
+}
+
+#[test]
+fn a_remove_holds_after_a_retry_at_a_node_whose_log_lacks_an_earlier_one() {
+    for level in [Level::Causal, Level::Eventual] {
+        let (mut cluster, [near, far], mut owner) = after_a_missed_remove();
+        owner.id = Some(run_near(&mut cluster, near, |host| async move { Ok(new_id(&host, 1)) }));
+        // The reply is lost, and so is its token.
+        owner.clone().remove(&mut cluster, near, level);
+        cluster.run_for(DELIVERY).unwrap();
+        owner.remove(&mut cluster, far, level);
+        let behind = Err(Reason::ReplicaBehind);
+        assert_eq!(owner.sees(&mut cluster, far, Level::Causal), behind, "{level}");
+
+        cluster.heal();
+        cluster.run_for(Duration::from_secs(5)).unwrap();
+        assert_eq!(owner.sees(&mut cluster, far, Level::Causal), Ok(false), "{level}");
+    }
+}
+
+#[test]
+fn a_remove_holds_as_the_first_request_of_a_session() {
+    let (mut cluster, [near, far], _) = after_a_missed_remove();
+    for level in [Level::Eventual, Level::Causal] {
+        let mut newcomer = Caller::new("k");
+        newcomer.remove(&mut cluster, near, level);
+        let behind = Err(Reason::ReplicaBehind);
+        assert_eq!(newcomer.sees(&mut cluster, far, Level::Causal), behind, "{level}");
+    }
+}
+
+#[test]
+fn an_eventual_remove_hides_no_later_write_from_a_node_whose_log_is_behind() {
+    let (mut cluster, [near, far], mut owner) = after_a_missed_remove();
+    owner.remove(&mut cluster, near, Level::Eventual);
+    let mut unrelated = Caller::new("unrelated");
+    unrelated.add(&mut cluster, near, Level::Causal);
+    assert_eq!(unrelated.sees(&mut cluster, far, Level::Causal), Ok(true));
 }

@@ -30,7 +30,8 @@ struct Found {
     epoch: Epoch,
     /// The last commit timestamp of the base.
     base: CommitTimestamp,
-    /// For a remove, the last entry that may have removed elements of the key.
+    /// For a remove, the last entry that may have removed elements of the key. The remove cannot list their ids, so
+    /// its session must not read at a replica that lacks this entry (pitfall B20).
     relies_on: Option<CommitTimestamp>,
     /// Whether a copy of this write is already folded.
     in_base: bool,
@@ -81,7 +82,7 @@ impl Serving<'_> {
             // B12).
             self.wait_for_deps().await?;
         } else if self.removes_local_state(op, !context.is_empty()) {
-            // An eventual write ignores its session's dependencies, but must remove the session's earlier writes
+            // An eventual write has no dependencies, but it must remove its session's earlier writes
             // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
         }
@@ -89,7 +90,7 @@ impl Serving<'_> {
         let Found { epoch, base, relies_on, in_base, current_version, removed_ids } =
             self.find(key, op, context, &id).await?;
         if let Some(entry) = relies_on {
-            // The origin timestamp must be above the write's dependencies (INV-2).
+            // The origin timestamp must be above that entry (INV-2).
             with_deadline(self.give_up_at(), kv.host.clock.merge(entry.time)).await?;
         }
         let draft = Draft {
@@ -102,7 +103,11 @@ impl Serving<'_> {
             level: request.plan.level,
             removed_ids,
             extensions: request.operation.extensions(),
-            deps: self.delta_deps(epoch, relies_on),
+            deps: if is_causal {
+                self.causal_deps(epoch, relies_on)
+            } else {
+                Dependencies::default()
+            },
         };
         if id.expires_at() < kv.host.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
@@ -151,6 +156,15 @@ impl Serving<'_> {
                     session.observe_own_write(origin_node, origin_ts);
                     // A node that has applied the admission knows this origin.
                     session.observe_entry(handle.id(), epoch, taken.admitted);
+                    // An eventual delta must not delay its stream, so only the session gets this dependency.
+                    if let Some(entry) = relies_on.filter(|_| !is_causal) {
+                        session.observe_entry(handle.id(), epoch, entry);
+                        if taken.removes_less {
+                            // The first copy may rely on any entry below its origin timestamp.
+                            let bound = CommitTimestamp { time: origin_ts, node: origin_node };
+                            session.observe_entry(handle.id(), epoch, bound);
+                        }
+                    }
                 }
                 None => session.observe_entry(handle.id(), epoch, base),
             }
@@ -165,20 +179,14 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session, extent: None, moment: None })
     }
 
-    /// The dependencies of the write's delta.
-    ///
-    /// A remove cannot list the ids that have left the base, so it depends on the entry that may have removed them.
-    /// Otherwise its session could read them again at a replica whose log is behind (pitfall B20). This node has that
-    /// entry, so the write does not wait.
-    fn delta_deps(&self, epoch: Epoch, relies_on: Option<CommitTimestamp>) -> Dependencies {
-        let mut deps = match (&self.request.session, self.request.plan.level, relies_on) {
-            (Some(session), Level::Causal, _) => session.deps().clone(),
-            (Some(_), _, Some(_)) => Dependencies::default(),
-            _ => return Dependencies::default(),
+    /// The dependencies of a causal write: those of its session, and the entry that it relies on.
+    fn causal_deps(&self, epoch: Epoch, relies_on: Option<CommitTimestamp>) -> Dependencies {
+        let Some((entry, session)) = relies_on.and_then(|entry| Some((entry, self.session()?)))
+        else {
+            return self.session_deps();
         };
-        if let Some(entry) = relies_on {
-            deps.add_log(self.handle.id(), epoch, entry);
-        }
+        let mut deps = session.deps().clone();
+        deps.add_log(self.handle.id(), epoch, entry);
         self.deps_to_store(deps)
     }
 
@@ -250,7 +258,7 @@ impl Serving<'_> {
         })?;
         let (seen, repeated) = read.for_write();
         let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
-        let relies_on = (is_remove && changed > CommitTimestamp::ZERO).then_some(changed);
+        let relies_on = is_remove.then_some(changed);
         // A put of siblings replaces those that its client has read. Any other write removes the state
         // visible here.
         let current_version = match value_type {
