@@ -110,6 +110,14 @@ pub(super) const ALL: &[Patch] = &[
         test: "a_remove_holds_after_a_retry_at_a_node_whose_log_lacks_an_earlier_one",
     },
     Patch {
+        name: "b20-split-ignored",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "session.observe_deps(&self.floor_over(key, bound));",
+        wrong: "session.observe_entry(handle.id(), epoch, bound);",
+        program: SIM,
+        test: "a_remove_holds_after_a_retry_at_a_node_that_has_missed_a_split",
+    },
+    Patch {
         name: "p33-promises-ignored",
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",

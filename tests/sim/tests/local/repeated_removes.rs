@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_client::wire::command::Operation;
 use latitude_client::{Error, Level, Reason, wire};
+use latitude_consistency::Token;
 use latitude_sim::{Cluster, Layout};
+use latitude_types::{CommitTimestamp, NodeId, RangeId};
 
 use crate::common::run_near;
 use crate::local::helpers::{cluster_of, command, create, leader_of, new_id, others};
@@ -157,6 +159,45 @@ fn a_remove_holds_after_a_retry_at_a_node_whose_log_lacks_an_earlier_one() {
         owner.remove(&mut cluster, far, level);
         let behind = Err(Reason::ReplicaBehind);
         assert_eq!(owner.sees(&mut cluster, far, Level::Causal), behind, "{level}");
+
+        cluster.heal();
+        cluster.run_for(Duration::from_secs(5)).unwrap();
+        assert_eq!(owner.sees(&mut cluster, far, Level::Causal), Ok(false), "{level}");
+    }
+}
+
+#[test]
+fn a_remove_holds_after_a_retry_at_a_node_that_has_missed_a_split() {
+    for level in [Level::Causal, Level::Eventual] {
+        let (mut cluster, [leader, near, far], mut owner) = after_an_add(85);
+        cluster.partition(leader, far);
+        let parent = run_near(&mut cluster, leader, move |host| async move {
+            let admin = host.client_of(leader).admin();
+            let parent = RangeId(admin.ranges(SETS).await?[0].range_id);
+            admin.split_range(SETS, "f").await?;
+            Ok(parent)
+        });
+        Caller::new("k").remove(&mut cluster, leader, Level::Strict);
+        cluster.run_for(DELIVERY).unwrap();
+        owner.id = Some(run_near(&mut cluster, near, |host| async move { Ok(new_id(&host, 1)) }));
+        owner.clone().remove(&mut cluster, near, level);
+        cluster.run_for(DELIVERY).unwrap();
+        owner.remove(&mut cluster, far, level);
+        let common_floor = Token::decode(&owner.token).unwrap().deps().floors.common();
+        assert_eq!(common_floor, CommitTimestamp::ZERO, "{level} depends on other keyspaces");
+
+        // The parent catches up under a new leader. The child has the key, and stays behind.
+        run_near(&mut cluster, leader, move |host| async move {
+            Ok(host.client_of(leader).admin().transfer_leader(parent, NodeId(near)).await?)
+        });
+        cluster.run_for(DELIVERY).unwrap();
+        Caller::new("a").add(&mut cluster, near, Level::Strict);
+        cluster.run_for(Duration::from_secs(1)).unwrap();
+        assert_eq!(Caller::new("a").sees(&mut cluster, far, Level::Eventual), Ok(true));
+        let behind = Err(Reason::ReplicaBehind);
+        assert_eq!(owner.sees(&mut cluster, far, Level::Causal), behind, "{level}");
+        // A node that has both logs serves the session, although the child is idle.
+        assert_eq!(owner.clone().sees(&mut cluster, near, Level::Causal), Ok(false), "{level}");
 
         cluster.heal();
         cluster.run_for(Duration::from_secs(5)).unwrap();

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use latitude_consensus::Summary;
+use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Op, Origin, OriginState, ValueType, WriteResult};
 use latitude_rpc::ToWire;
@@ -162,7 +163,7 @@ impl Serving<'_> {
                         if taken.removes_less {
                             // The first copy may rely on any entry below its origin timestamp.
                             let bound = CommitTimestamp { time: origin_ts, node: origin_node };
-                            session.observe_entry(handle.id(), epoch, bound);
+                            session.observe_deps(&self.floor_over(key, bound));
                         }
                     }
                 }
@@ -177,6 +178,22 @@ impl Serving<'_> {
         };
         let result = result_of(op, &done, Duration::ZERO);
         Ok(Answer { result, receipt, session, extent: None, moment: None })
+    }
+
+    /// A dependency on the entries up to `bound` in whichever range has the key. An entry of this range would not do:
+    /// this replica may have missed a split, and the child does not inherit dependencies on its parent.
+    fn floor_over(&self, key: &Key, bound: CommitTimestamp) -> Dependencies {
+        let directory = self.kv.cluster.catalog.current();
+        let floor_id = directory
+            .range_of(self.handle.record.keyspace, key)
+            .and_then(|range| directory.floor_id(range.id))
+            .filter(|_| directory.enabled_level() >= REGIONS_LEVEL);
+        let mut deps = Dependencies::default();
+        match floor_id {
+            Some(floor_id) => deps.floors.raise(floor_id, bound),
+            None => deps.add_common_floor(bound),
+        }
+        deps
     }
 
     /// The dependencies of a causal write: those of its session, and the entry that it relies on.
