@@ -47,15 +47,17 @@ fn sessions_that_roam_see_their_own_adds_and_removes() {
             let mut round = Round::new(format!("seed {seed}, n{from} to n{to} lags"), from);
             let answered = round.run(&mut cluster, |host| {
                 let step = |index| {
-                    let action = match (index, host.random.random_range(0..STEPS) > index) {
-                        (0, _) => Action::Add,
-                        (_, true) => pick(host, &REMOVALS),
-                        (_, false) => Action::Read,
+                    let is_write = host.random.random_range(0..STEPS as u64) > index;
+                    let action = match (index, is_write, host.random.random()) {
+                        (0, ..) => Action::Add,
+                        (_, true, true) => Action::Remove,
+                        (_, true, false) => Action::Delete,
+                        _ => Action::Read,
                     };
-                    let session = pick(host, &[OWNER, RIVAL]);
-                    Step::draw(host, session, action, &LEVELS)
+                    let (level, session) = (pick(host, &LEVELS), pick(host, &[OWNER, RIVAL]));
+                    Step { session, action, level, node: pick(host, &[1, 2, 3]), lost_at: None }
                 };
-                (0..STEPS).map(step).collect()
+                (0..STEPS as u64).map(step).collect()
             });
             assert!(answered * 4 >= KEYS * STEPS * 3, "{}: {answered} succeeded", round.name);
             cluster.remove_all_delays();
@@ -95,11 +97,12 @@ fn remove_behind_a_cut(cluster: &mut Cluster, level: Level, splits: bool) {
     cluster.partition(leader, far);
     let parent = splits.then(|| split_last_range(cluster, leader, &name));
 
-    round.run(cluster, move |host| {
+    let removed = round.run(cluster, move |host| {
         let action = pick(host, &REMOVALS);
         let step = Step::draw(host, RIVAL, action, &[Level::Strict, Level::Strict, level]);
         vec![Step { node: if step.level == level { step.node } else { leader }, ..step }]
     });
+    assert_eq!(removed, KEYS, "{name}: removes of rivals fail");
     cluster.run_for(DELIVERY).unwrap();
     let removed = round.run(cluster, move |host| {
         let action = pick(host, &REMOVALS);
@@ -227,7 +230,7 @@ struct Set {
 }
 
 impl Set {
-    /// Runs and records steps. Returns the number that succeeded.
+    /// Runs and records steps until an outcome is unknown. Returns the number that succeeded.
     async fn run(
         &mut self,
         host: &ClientHost,
@@ -260,8 +263,9 @@ impl Set {
                     }
                     answered += 1;
                 }
-                Err(error) if is_write && (lost_at.is_some() || error.may_have_applied()) => {
+                Err(error) if lost_at.is_some() || error.may_have_applied() => {
                     *process = recorder.info(*process, 0, Extras::default())?;
+                    break;
                 }
                 Err(_) => _ = recorder.fail(*process, 0, Extras::default())?,
             }
