@@ -5,6 +5,7 @@ mod encrypted;
 mod faulty_bucket;
 mod history;
 mod keyspaces;
+mod links;
 mod restores;
 mod salvage;
 mod settings;
