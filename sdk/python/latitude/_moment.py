@@ -74,7 +74,12 @@ class Moment:
         if not reply.HasField("moment"):
             raise not_enabled("`read`")
         echo = reply.moment
+        has_result = not echo.run_again
+        # A transaction can still use an inexact result, because its commit checks it.
+        needs_check = not self.is_required and not echo.exact
         with self._lock:
+            # The reply that loses the moment names the next one, so later replies must not replace it.
             if not self.is_lost:
-                self.opaque, self.is_lost = echo.moment, echo.run_again or not (self.is_required or echo.exact)
-            return not (echo.run_again or (self.is_required and self.is_lost))
+                self.opaque, self.is_lost = echo.moment, needs_check or not has_result
+            is_run_discarded = self.is_required and self.is_lost
+        return has_result and not is_run_discarded
