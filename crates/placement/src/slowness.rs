@@ -37,7 +37,7 @@ const PROBATION_MAX: Duration = Duration::from_secs(480);
 
 /// The speed of a node: one sample, or the summary of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Pace {
+pub struct Speed {
     /// The duration of a sync.
     pub sync_ms: u32,
     /// The share of the time in which the operating system did not run the process.
@@ -57,14 +57,14 @@ pub enum Slowness {
 
 impl Slowness {
     /// Whether a peer is much faster in this respect.
-    pub fn is_outpaced_by(self, peer: Pace) -> bool {
+    pub fn is_outpaced_by(self, peer: Speed) -> bool {
         match self {
             Self::Starved(percent) => peer.stalled_percent <= percent / FACTOR,
             Self::Syncs(ms) => peer.sync_ms <= ms / FACTOR,
         }
     }
 
-    fn is_outpaced_by_half(self, peers: &[Pace]) -> bool {
+    fn is_outpaced_by_half(self, peers: &[Speed]) -> bool {
         let faster = peers.iter().filter(|peer| self.is_outpaced_by(**peer)).count();
         faster > 0 && 2 * faster >= peers.len()
     }
@@ -89,7 +89,7 @@ pub fn probation_after_relapse(previous: Duration, healthy_for: Duration) -> Opt
 #[derive(Debug, Default)]
 pub struct Detector {
     /// The oldest first.
-    samples: VecDeque<Pace>,
+    samples: VecDeque<Speed>,
     slowness: Option<Slowness>,
     fast_for: Duration,
     /// Zero until the node has been slow.
@@ -98,7 +98,7 @@ pub struct Detector {
 
 impl Detector {
     /// Adds the sample of the last interval, and compares the window with the recent reports of peers.
-    pub fn observe(&mut self, sample: Pace, peers: &[Pace]) {
+    pub fn observe(&mut self, sample: Speed, peers: &[Speed]) {
         if self.samples.len() == WINDOW {
             self.samples.pop_front();
         }
@@ -117,7 +117,7 @@ impl Detector {
     }
 
     /// The report for peers. `None` until the window is full: a node that has just started is not known to be fast.
-    pub fn report(&self) -> Option<Pace> {
+    pub fn report(&self) -> Option<Speed> {
         (self.samples.len() == WINDOW).then(|| self.reached_by(REPORTED_SAMPLES))
     }
 
@@ -131,7 +131,7 @@ impl Detector {
         self.fast_for < self.probation
     }
 
-    fn compare(&self, peers: &[Pace]) -> Option<Slowness> {
+    fn compare(&self, peers: &[Speed]) -> Option<Slowness> {
         let own = self.reached_by(if self.slowness.is_some() {
             STILL_SLOW_SAMPLES
         } else {
@@ -152,15 +152,15 @@ impl Detector {
     }
 
     /// The longest delays that `count` samples reach, and the mean rate of writes.
-    fn reached_by(&self, count: usize) -> Pace {
-        let reached = |delay: fn(&Pace) -> u32| {
+    fn reached_by(&self, count: usize) -> Speed {
+        let reached = |delay: fn(&Speed) -> u32| {
             let mut delays: Vec<_> = self.samples.iter().map(delay).collect();
             delays.sort_unstable();
             delays.into_iter().nth_back(count - 1).unwrap_or(0)
         };
         let written: u64 =
             self.samples.iter().map(|sample| u64::from(sample.written_kib_per_second)).sum();
-        Pace {
+        Speed {
             sync_ms: reached(|sample| sample.sync_ms),
             stalled_percent: reached(|sample| sample.stalled_percent),
             written_kib_per_second: (written / WINDOW as u64) as u32,

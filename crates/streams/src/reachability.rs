@@ -40,7 +40,7 @@ impl Reachability {
     }
 
     /// Whether a majority of these voters report `node` as unreachable. `node` may be one of the voters.
-    pub fn is_lost(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+    pub fn is_suspected_by_most(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let misses = |voter: &&NodeId| {
             **voter != node && self.by.get(voter).is_some_and(|silent| silent.contains(&node))
         };
@@ -57,21 +57,22 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_lost_if_a_majority_cannot_reach_it() {
+    fn a_leader_is_suspected_if_a_majority_cannot_reach_it() {
         let mut silences = Reachability::default();
-        let is_lost =
-            |silences: &Reachability, voters: &[u32]| silences.is_lost(NodeId(1), &set(voters));
+        let is_suspected = |silences: &Reachability, voters: &[u32]| {
+            silences.is_suspected_by_most(NodeId(1), &set(voters))
+        };
         silences.report(NodeId(2), set(&[1]));
         silences.report(NodeId(3), set(&[]));
-        assert!(!is_lost(&silences, &[1, 2, 3]), "n2 may be cut off");
+        assert!(!is_suspected(&silences, &[1, 2, 3]), "n2 may be cut off");
         silences.report(NodeId(3), set(&[1, 4]));
-        assert!(is_lost(&silences, &[1, 2, 3]));
-        assert!(!is_lost(&silences, &[1, 2, 3, 4]), "two of four are no majority");
-        assert!(is_lost(&silences, &[2, 3, 4]), "also of a leader that does not vote");
+        assert!(is_suspected(&silences, &[1, 2, 3]));
+        assert!(!is_suspected(&silences, &[1, 2, 3, 4]), "two of four are no majority");
+        assert!(is_suspected(&silences, &[2, 3, 4]), "also of a leader that does not vote");
         // The lost node's own report does not count.
         silences.report(NodeId(1), set(&[1, 2, 3]));
-        assert!(!is_lost(&silences, &[1, 2, 4, 5]));
+        assert!(!is_suspected(&silences, &[1, 2, 4, 5]));
         silences.forget(NodeId(3));
-        assert!(!is_lost(&silences, &[1, 2, 3]));
+        assert!(!is_suspected(&silences, &[1, 2, 3]));
     }
 }

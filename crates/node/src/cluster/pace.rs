@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_placement::slowness::{Pace, SAMPLE_INTERVAL, Slowness};
+use latitude_placement::slowness::{SAMPLE_INTERVAL, Slowness, Speed};
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     /// A peer's recent report. A release before 0.5.0 sends none.
-    pub(crate) fn pace_of(&self, node: NodeId) -> Option<Pace> {
+    pub(crate) fn pace_of(&self, node: NodeId) -> Option<Speed> {
         let (received, pace) = self.peers.state(node).pace?;
         (received.elapsed() <= REPORT_AGE_MAX).then_some(pace)
     }
@@ -41,7 +41,7 @@ pub(super) async fn run(cluster: Arc<Cluster>) {
         let seconds = began.elapsed().as_secs_f64();
         let stalled = host.stalls.total().saturating_sub(stalled_before);
         let written_kib = (host.engine.written_bytes() - written_before) / 1024;
-        let sample = Pace {
+        let sample = Speed {
             // Even an idle node syncs the bound of its clock about every 1.5 s.
             sync_ms: host.metrics.syncs.latest().as_millis().try_into().unwrap_or(u32::MAX),
             stalled_percent: ((100.0 * stalled.as_secs_f64() / seconds) as u32).min(100),

@@ -31,7 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
 use latitude_directory::{CHANGES_LEVEL, LEVEL};
-use latitude_placement::slowness::Pace;
+use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
@@ -86,7 +86,7 @@ pub(crate) struct PeerState {
     /// It pauses often, or is or was slow. It gets no leaderships that can stay elsewhere.
     pub(crate) declines_leaders: bool,
     /// The arrival of its last ping, and the speed that it reported there.
-    pub(super) pace: Option<(Instant, Pace)>,
+    pub(super) pace: Option<(Instant, Speed)>,
     /// The number of starts of its store. 0 before the first greeting.
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.

@@ -210,7 +210,7 @@ async fn hand_over_unreachable(control: &Control) {
         handle.group.voters().iter().map(|voter| voter.node).collect()
     };
     let mut led = control.replicas.all();
-    led.retain(|handle| handle.leads() && silences.is_lost(own, &voters_of(handle)));
+    led.retain(|handle| handle.leads() && silences.is_suspected_by_most(own, &voters_of(handle)));
     transfer_all(&control.cluster, led, |handle| {
         let voters = voters_of(handle);
         // If the others can connect nowhere, only this node can win an election.

@@ -121,8 +121,11 @@ fn lost_leader(cluster: &Cluster, handle: &Replica) -> Option<ReplicaId> {
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     let silences = cluster.peers.silences();
     let nodes = |set: &BTreeSet<ReplicaId>| set.iter().map(|voter| voter.node).collect();
-    let is_lost = configuration.voters.iter().all(|set| silences.is_lost(leader.node, &nodes(set)));
-    (is_lost && !configuration.voters.is_empty()).then_some(leader)
+    let is_suspected = configuration
+        .voters
+        .iter()
+        .all(|set| silences.is_suspected_by_most(leader.node, &nodes(set)));
+    (is_suspected && !configuration.voters.is_empty()).then_some(leader)
 }
 
 /// Whether any voter promises a lease. One is enough: the leader may not know that the others have withdrawn theirs.

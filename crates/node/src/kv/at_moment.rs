@@ -21,7 +21,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::deadlines::give_up_at;
-use super::moment::{CONCURRENT_MAX, check_size};
+use super::get_many::{CONCURRENT_MAX, check_size};
 use super::request::{Operation, Request};
 use super::sessions::admit_session;
 use super::{Kv, meters, router};

@@ -39,7 +39,7 @@ use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
-use crate::kv::{at_moment, features, lookup, moment, quorum};
+use crate::kv::{at_moment, features, get_many, lookup, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -181,7 +181,7 @@ async fn route(
             return at_moment::read(kv, command, request, keyspace, started).await;
         }
     } else if let Operation::GetMany { keys } = &request.operation {
-        return moment::read(kv, command, request, keys, keyspace, started).await;
+        return get_many::read(kv, command, request, keys, keyspace, started).await;
     }
     let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {
         let mut request = Box::new(request.clone());

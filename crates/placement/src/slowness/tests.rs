@@ -1,24 +1,24 @@
 use super::*;
 
-const FAST: Pace = syncs(2);
-const SLOW: Pace = syncs(1_000);
+const FAST: Speed = syncs(2);
+const SLOW: Speed = syncs(1_000);
 
-const fn syncs(sync_ms: u32) -> Pace {
-    Pace { sync_ms, stalled_percent: 0, written_kib_per_second: 0 }
+const fn syncs(sync_ms: u32) -> Speed {
+    Speed { sync_ms, stalled_percent: 0, written_kib_per_second: 0 }
 }
 
-fn stalls(stalled_percent: u32) -> Pace {
-    Pace { stalled_percent, ..FAST }
+fn stalls(stalled_percent: u32) -> Speed {
+    Speed { stalled_percent, ..FAST }
 }
 
-fn verdict(own: Pace, peers: &[Pace]) -> Option<Slowness> {
+fn verdict(own: Speed, peers: &[Speed]) -> Option<Slowness> {
     let mut detector = Detector::default();
     (0..2 * WINDOW).for_each(|_| detector.observe(own, peers));
     detector.slowness()
 }
 
 /// Repeats a sample beside a fast peer while a condition holds. Returns the number of samples.
-fn repeat_while(detector: &mut Detector, sample: Pace, holds: fn(&Detector) -> bool) -> u32 {
+fn repeat_while(detector: &mut Detector, sample: Speed, holds: fn(&Detector) -> bool) -> u32 {
     let mut count = 0;
     while holds(detector) && count < 1_000 {
         detector.observe(sample, &[FAST]);
@@ -37,7 +37,7 @@ fn a_delay_must_be_long_and_four_times_that_of_a_peer() {
     assert_eq!(verdict(stalls(30), &[FAST]), Some(Slowness::Starved(30)));
     assert_eq!(verdict(stalls(80), &[stalls(21)]), None);
     assert_eq!(
-        verdict(Pace { sync_ms: 600, ..stalls(80) }, &[stalls(20)]),
+        verdict(Speed { sync_ms: 600, ..stalls(80) }, &[stalls(20)]),
         Some(Slowness::Starved(80))
     );
 }
@@ -51,7 +51,7 @@ fn half_of_the_peers_that_report_must_be_faster() {
 
 #[test]
 fn a_disk_under_load_is_compared_only_with_disks_under_a_similar_load() {
-    let writing = |written_kib_per_second, pace: Pace| Pace { written_kib_per_second, ..pace };
+    let writing = |written_kib_per_second, pace: Speed| Speed { written_kib_per_second, ..pace };
     assert!(verdict(writing(1_023, SLOW), &[FAST]).is_some());
     assert!(verdict(writing(1_024, SLOW), &[FAST]).is_none());
     assert!(verdict(writing(4_000, SLOW), &[writing(2_999, FAST)]).is_none());

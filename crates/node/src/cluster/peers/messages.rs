@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{Class, Transport, TransportError};
-use latitude_placement::slowness::Pace;
+use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId};
 use prost::Message as _;
@@ -20,7 +20,7 @@ impl Peers {
     pub(crate) async fn ping(
         &self,
         node: NodeId,
-        pace: Option<Pace>,
+        pace: Option<Speed>,
     ) -> Result<(), TransportError> {
         let sent = Instant::now();
         let sent_us = self.inner.host.clock.hybrid().physical_us();

@@ -1,7 +1,7 @@
 //! The bodies of pings and their replies. Numbers are big-endian.
 
 use bytes::Bytes;
-use latitude_placement::slowness::Pace;
+use latitude_placement::slowness::Speed;
 use latitude_types::NodeId;
 use rand::Rng;
 
@@ -39,7 +39,7 @@ impl Padded {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Ping {
     /// The sender's speed. It is pushed, because the polls of a starved node time out.
-    pub(super) pace: Option<Pace>,
+    pub(super) pace: Option<Speed>,
 }
 
 impl Ping {
@@ -57,7 +57,7 @@ impl Ping {
         let pace = numbers.first_chunk::<3>().map(|numbers| {
             let [sync_ms, stalled_percent, written_kib_per_second] =
                 numbers.map(u32::from_be_bytes);
-            Pace { sync_ms, stalled_percent, written_kib_per_second }
+            Speed { sync_ms, stalled_percent, written_kib_per_second }
         });
         Some(Self { pace })
     }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_ping_appends_its_pace_to_the_byte_of_earlier_releases() {
         let bytes = [1, 0, 0, 1, 0, 0, 0, 0, 2, 0, 0, 0, 3, 9];
-        let pace = Pace { sync_ms: 256, stalled_percent: 2, written_kib_per_second: 3 };
+        let pace = Speed { sync_ms: 256, stalled_percent: 2, written_kib_per_second: 3 };
         assert_eq!(Ping { pace: None }.encode()[..], bytes[..1]);
         assert_eq!(Ping { pace: Some(pace) }.encode()[..], bytes[..13]);
         for len in 0..=bytes.len() {

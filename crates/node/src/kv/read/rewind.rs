@@ -29,7 +29,7 @@ use super::locks::{self, oldest_lock};
 use super::page::SHORT_ROWS_MAX;
 use super::{Observed, marks_of_page, read_scan, span_of_page};
 use crate::kv::at_moment::empty_result;
-use crate::kv::moment::check_size;
+use crate::kv::get_many::check_size;
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{expiry, quorum, values};
