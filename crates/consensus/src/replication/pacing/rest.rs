@@ -32,23 +32,56 @@ pub(super) struct Quorum<'a> {
 impl Quorum<'_> {
     /// The earliest time at which the range may need this follower. `None`: it needs the follower now.
     pub(super) fn spares_until(&self, follower: ReplicaId, now: Instant) -> Option<Instant> {
+        // While the voters change, a commit needs two majorities, so no follower rests.
         let [voters] = self.voters else { return None };
         let place = self.ranking.iter().position(|(peer, _)| *peer == follower.node)?;
-        let stalls_at =
-            |since: Option<Instant>, usual: Duration| since.unwrap_or(now) + usual + PATIENCE;
-        // Followers can commit without the leader, so it counts only if its disk is as fast as this follower.
-        let SyncTimes { average, running_since } = self.own_syncs;
-        let leader_counts =
-            voters.contains(&self.leader) && !is_slower(average, self.ranking[place].1);
-        let leader = leader_counts.then(|| stalls_at(running_since, average));
-        let preferred = self.ranking[..place].iter().filter_map(|(peer, latency)| {
-            let voter = voters.iter().find(|voter| voter.node == *peer)?;
-            Some(stalls_at(*self.in_step.get(voter)?, *latency))
-        });
-        let mut deadlines = leader.into_iter().chain(preferred).filter(|deadline| now < *deadline);
-        let first = deadlines.next()?;
-        (0..voters.len() / 2).try_fold(first, |earliest, _| Some(earliest.min(deadlines.next()?)))
+        let leader = self.leader_stalls_at(voters, self.ranking[place].1, now);
+        let preferred = self.preferred_stall_at(voters, place, now);
+        // A voter that has already stalled commits nothing.
+        let working = leader.into_iter().chain(preferred).filter(|stalls_at| now < *stalls_at);
+        first_stall_in_majority(working, voters.len() / 2 + 1)
     }
+
+    /// When the leader's disk counts as stalled. Followers can commit without the leader, so it counts only if its
+    /// disk is as fast as the follower that wants to rest.
+    fn leader_stalls_at(
+        &self,
+        voters: &BTreeSet<ReplicaId>,
+        follower_latency: Duration,
+        now: Instant,
+    ) -> Option<Instant> {
+        let SyncTimes { average, running_since } = self.own_syncs;
+        let counts = voters.contains(&self.leader) && !is_slower(average, follower_latency);
+        counts.then(|| stalls_at(running_since, average, now))
+    }
+
+    /// When each voter that is in step and ranked before `place` counts as stalled. Later voters do not count, or two
+    /// followers could each rest because of the other.
+    fn preferred_stall_at(
+        &self,
+        voters: &BTreeSet<ReplicaId>,
+        place: usize,
+        now: Instant,
+    ) -> impl Iterator<Item = Instant> {
+        self.ranking[..place].iter().filter_map(move |(peer, latency)| {
+            let voter = voters.iter().find(|voter| voter.node == *peer)?;
+            Some(stalls_at(*self.in_step.get(voter)?, *latency, now))
+        })
+    }
+}
+
+/// When a voter counts as stalled, if it has been `busy_since` then. An idle one could get a request now.
+fn stalls_at(busy_since: Option<Instant>, usual: Duration, now: Instant) -> Instant {
+    busy_since.unwrap_or(now) + usual + PATIENCE
+}
+
+/// The earliest stall among the first `majority` voters, which ends their quorum. `None` if there are fewer.
+fn first_stall_in_majority(
+    mut stalls: impl Iterator<Item = Instant>,
+    majority: usize,
+) -> Option<Instant> {
+    let first = stalls.next()?;
+    (1..majority).try_fold(first, |earliest, _| Some(earliest.min(stalls.next()?)))
 }
 
 #[cfg(test)]
