@@ -30,6 +30,7 @@ mod folding;
 mod freshness;
 #[cfg(test)]
 mod fuzz;
+mod holdings;
 mod locked;
 mod new_origins;
 mod newcomers;
@@ -66,6 +67,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use self::folding::Folder;
+use self::holdings::Holdings;
 use self::overlays::Overlays;
 use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
@@ -134,8 +136,8 @@ struct State {
     grown: BTreeSet<RangeId>,
     /// The key span of each range on this node.
     keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
-    /// The inverse of `keys`, including the gaps that splits leave.
-    owners: Spans<Owner>,
+    /// The inverse of `keys`, and the part of this node's own stream that is stored for each range.
+    holdings: Holdings,
     /// Counts the times that a range on this node has shrunk.
     splits: u64,
     /// The latest known origins of each range's base, with their fold progress.
@@ -167,12 +169,6 @@ struct State {
     locks: BTreeMap<RangeId, Arc<latitude_range::Locks>>,
     /// The age of this node's view of each remote stream.
     freshness: freshness::Freshness,
-    /// For each range, the store has all of this node's own deltas above this origin timestamp.
-    own_above: BTreeMap<RangeId, Timestamp>,
-    /// Counts the changes of `owners` and `own_above`, from 1.
-    ///
-    /// HAZARD: an uncounted change lets this node send its stream with a gap.
-    own_changes: u64,
     /// By origin and range: the origin refused a subscription, because it retains only the deltas above this
     /// timestamp.
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
@@ -219,10 +215,11 @@ impl Streams {
             }
             unclaimed.insert(Arc::new(delta));
         }
-        let mut owners = Spans::default();
+        let mut holdings = Holdings::default();
         for gap in Bases::gaps(&*engine).map_err(|error| error.to_string())? {
             let own_above = Some(folded_of(&gap.origins, node));
-            owners.set(gap.keyspace, &gap.span, Owner::Gap { own_above, watermarks: Vec::new() });
+            let owner = Owner::Gap { own_above, watermarks: Vec::new() };
+            holdings.set_owner(gap.keyspace, &gap.span, owner);
         }
         // All rows of a newly opened store are durable, and the clock is above their timestamps.
         let (mut frontier, mut visible) = (Frontier::default(), Visible::default());
@@ -235,7 +232,7 @@ impl Streams {
             overlays: Overlays::default(),
             grown: BTreeSet::new(),
             keys: BTreeMap::new(),
-            owners,
+            holdings,
             splits: 0,
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
@@ -251,8 +248,6 @@ impl Streams {
             flow_control: flow_control::FlowControl::default(),
             locks: BTreeMap::new(),
             freshness: freshness::Freshness::new(clock.hybrid().peek()),
-            own_above: BTreeMap::new(),
-            own_changes: 1,
             refused_below: BTreeMap::new(),
             unclaimed,
             row_index: retention::RowIndex::default(),

@@ -84,15 +84,15 @@ impl Streams {
     /// Discards gaps and unclaimed deltas, except where `may_open` expects a replica for their keys.
     pub(crate) fn give_up_all_but(&self, may_open: impl Fn(KeyspaceId, &KeySpan) -> bool) {
         let mut state = self.state();
-        let State { owners, unclaimed, row_index, .. } = &mut *state;
-        let over = owners.iter().filter(|(keyspace, span, owner)| {
+        let State { holdings, unclaimed, row_index, .. } = &mut *state;
+        let over = holdings.owners().iter().filter(|(keyspace, span, owner)| {
             owner.range().is_none() && !may_open(*keyspace, span)
         });
         let over: Vec<_> = over.map(|(keyspace, span, _)| (keyspace, span.clone())).collect();
-        over.iter().for_each(|(keyspace, span)| owners.clear(*keyspace, span));
+        over.iter().for_each(|(keyspace, span)| holdings.clear_owner(*keyspace, span));
         for (keyspace, keys) in &mut unclaimed.0 {
             keys.retain(|key, deltas| {
-                let stays = owners.at(*keyspace, key.as_bytes()).is_some()
+                let stays = holdings.owners().at(*keyspace, key.as_bytes()).is_some()
                     || may_open(*keyspace, &KeySpan::of_key(key));
                 if !stays {
                     deltas
@@ -103,7 +103,6 @@ impl Streams {
             });
         }
         if !over.is_empty() {
-            state.own_changes += 1;
             state.count_gaps();
         }
     }
@@ -112,31 +111,30 @@ impl Streams {
 impl State {
     pub(super) fn owner(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<&Owner> {
         match at {
-            RoutingKey::At(key) => self.owners.at(keyspace, key),
-            RoutingKey::Below(end) => self.owners.below(keyspace, Some(end)),
-            RoutingKey::Last => self.owners.below(keyspace, None),
+            RoutingKey::At(key) => self.holdings.owners().at(keyspace, key),
+            RoutingKey::Below(end) => self.holdings.owners().below(keyspace, Some(end)),
+            RoutingKey::Last => self.holdings.owners().below(keyspace, None),
         }
     }
 
     /// Returns the range that currently owns a key on this node, or [`NOWHERE`].
     pub(super) fn range_of(&self, keyspace: KeyspaceId, key: &[u8]) -> RangeId {
-        self.owners.at(keyspace, key).and_then(Owner::range).unwrap_or(NOWHERE)
+        self.holdings.owners().at(keyspace, key).and_then(Owner::range).unwrap_or(NOWHERE)
     }
 
     /// Makes `range` the owner of `span`.
     pub(super) fn claim(&mut self, range: RangeId, keyspace: KeyspaceId, span: &KeySpan) {
         // A child may open before its parent has reported the split.
-        if let Some(Owner::Range(parent)) = self.owners.at(keyspace, span.start()) {
+        if let Some(Owner::Range(parent)) = self.holdings.owners().at(keyspace, span.start()) {
             self.shrink(*parent, span.start());
         }
         if let Some([Owner::Gap { watermarks, .. }]) =
-            self.owners.covering(keyspace, span).as_deref()
+            self.holdings.owners().covering(keyspace, span).as_deref()
         {
             self.checkpoint.inherit(range, watermarks);
         }
-        let fills_gap = self.owners.overlapping(keyspace, span).next().is_some();
-        self.owners.set(keyspace, span, Owner::Range(range));
-        self.own_changes += 1;
+        let fills_gap = self.holdings.owners().overlapping(keyspace, span).next().is_some();
+        self.holdings.set_owner(keyspace, span, Owner::Range(range));
         self.keys.insert(range, (keyspace, span.clone()));
         self.row_index.share(NOWHERE, range);
         if fills_gap {
@@ -155,8 +153,8 @@ impl State {
         let halves = KeySpan::new(span.start(), Some(end)).zip(KeySpan::new(end, span.end()));
         let Some((parent, child)) = halves else { return };
         *span = parent;
-        let own_above = self.own_above.get(&range).copied();
-        self.owners.set(
+        let own_above = self.holdings.own_above(range);
+        self.holdings.set_owner(
             *keyspace,
             &child,
             Owner::Gap { own_above, watermarks: self.watermarks.of_range(range).collect() },
@@ -167,7 +165,6 @@ impl State {
         // A refusal may have concerned the child's keys. No fold of this range would then clear it.
         self.refused_below.retain(|(_, refused), _| *refused != range);
         self.splits += 1;
-        self.own_changes += 1;
         self.count_gaps();
     }
 
@@ -175,12 +172,11 @@ impl State {
     /// later replica may need them.
     pub(super) fn release(&mut self, range: RangeId) {
         let Some((keyspace, span)) = self.keys.remove(&range) else { return };
-        self.owners.clear(keyspace, &span);
-        self.own_changes += 1;
+        self.holdings.clear_owner(keyspace, &span);
     }
 
     pub(super) fn has_gaps(&self) -> bool {
-        self.owners.iter().any(|(.., owner)| owner.range().is_none())
+        self.holdings.owners().iter().any(|(.., owner)| owner.range().is_none())
     }
 
     /// Treats the gaps as one range with unknown members, so that nothing is stable while a gap exists.

@@ -24,11 +24,11 @@ impl Streams {
         state.passive.insert(range);
         if is_new || self.is_origin(origins) {
             // An earlier incarnation may have deleted any folded delta.
-            state.keep_own_above(range, folded_of(origins, self.inner.node));
+            state.holdings.keep_own_above(range, folded_of(origins, self.inner.node));
             self.join_streams(&mut state, range, origins);
         } else {
             // The other members follow this node as a newcomer. The deltas of its earlier admissions are below its base.
-            state.keep_own_above(range, origins.commit_ts.time);
+            state.holdings.keep_own_above(range, origins.commit_ts.time);
         }
     }
 
@@ -141,7 +141,7 @@ impl Streams {
                 let folded = folded_of(&base.meta().origins, self.inner.node);
                 let mut state = self.state();
                 state.claim(range, base.meta().keyspace, &base.meta().span);
-                state.keep_own_above(range, folded);
+                state.holdings.keep_own_above(range, folded);
                 self.notify();
             }
             Err(error) => {
@@ -164,8 +164,7 @@ impl Streams {
         state.folded.remove(&range);
         state.watermarks.forget(range);
         state.visible.forget(range);
-        state.own_above.remove(&range);
-        state.own_changes += 1;
+        state.holdings.forget_own(range);
         state.stopped.forget(range);
         state.refused_below.retain(|(_, refused), _| *refused != range);
         state.checkpoint.take_restored(range);

@@ -247,26 +247,19 @@ impl Streams {
 }
 
 impl State {
-    /// Records that this node's own deltas in a range may be missing from the stream up to `up_to`.
-    pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
-        let above = self.own_above.entry(range).or_default();
-        *above = up_to.max(*above);
-        self.own_changes += 1;
-    }
-
     /// Records that an origin's rows in a range are about to be deleted up to `up_to`.
     fn mark_dropped(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
         if origin != own {
             self.watermarks.dropped(range, origin, up_to);
         } else if range != NOWHERE {
-            self.keep_own_above(range, up_to);
+            self.holdings.keep_own_above(range, up_to);
         }
     }
 
     /// Returns the range that controls the retention of a key's rows. `None`: the rows wait for a replica to
     /// claim them.
     fn retaining_range(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
-        match self.owners.at(keyspace, key) {
+        match self.holdings.owners().at(keyspace, key) {
             _ if self.unclaimed.has(keyspace, key) => None,
             Some(owner) => owner.range(),
             None => Some(NOWHERE),
@@ -508,7 +501,7 @@ mod tests {
             assert_eq!(drop_folded().await, [20, 30, 40], "A would open again after a crash");
             streams.on_deleted(A);
             assert_eq!(drop_folded().await, [40]);
-            assert_eq!(streams.state().own_above, BTreeMap::new());
+            assert!(!streams.state().holdings.has_own());
             let known: Vec<_> = streams.state().row_index.ranges_of(origin).collect();
             assert_eq!(known, []);
             assert!(streams.state().unclaimed.has(keyspace(not_yet), b"k"));

@@ -47,7 +47,7 @@ pub(super) struct Subscriber {
     /// The end of the last stretch. The lock is held while a pull is answered, so pulls are answered in
     /// order.
     sent: Mutex<Timestamp>,
-    /// The value of [`State::own_changes`] when this node last verified that it retains its own stream for
+    /// The version of [`State::holdings`] when this node last verified that it retains its own stream for
     /// all wanted ranges. 0: never verified.
     checked: AtomicU64,
     /// The number of deltas in the last stretch; 0 if it left a backlog.
@@ -352,9 +352,9 @@ impl Streams {
         let view = self.inner.engine.snapshot();
         let mut refused = Vec::new();
         let state = self.state();
-        // `from` never decreases, so a check stays valid until `own_changes` changes.
+        // `from` never decreases, so a check stays valid until the holdings change.
         let is_checked = origin == self.inner.node
-            && subscriber.checked.load(Ordering::Relaxed) == state.own_changes;
+            && subscriber.checked.load(Ordering::Relaxed) == state.holdings.version();
         let unchecked = if is_checked { &[] } else { &subscriber.wanted[..] };
         for wanted in unchecked {
             // A range that is not on this node is refused. The subscriber retries later.
@@ -366,7 +366,7 @@ impl Streams {
             }
         }
         if refused.is_empty() {
-            subscriber.checked.store(state.own_changes, Ordering::Relaxed);
+            subscriber.checked.store(state.holdings.version(), Ordering::Relaxed);
         }
         drop(state);
         if !refused.is_empty() {
@@ -440,7 +440,7 @@ impl State {
         range: RangeId,
     ) -> Option<Timestamp> {
         match origin == here {
-            true => self.own_above.get(&range).copied(),
+            true => self.holdings.own_above(range),
             false if !self.can_follow(origin, range) => None,
             false => self.watermarks.stored(range, origin).map(|(above, _)| above),
         }
@@ -449,7 +449,7 @@ impl State {
     /// Returns the maximum of [`Self::kept_above`] over the wanted keys.
     fn sends_above(&self, here: NodeId, origin: NodeId, wanted: &Wanted) -> Option<Timestamp> {
         let (keyspace, span) = wanted.keys.as_ref()?;
-        self.owners.covering(*keyspace, span)?.into_iter().try_fold(
+        self.holdings.owners().covering(*keyspace, span)?.into_iter().try_fold(
             Timestamp::ZERO,
             |most, owner| {
                 let above = match owner {
@@ -465,10 +465,13 @@ impl State {
     fn relayed(&self, origin: NodeId, wanted: &Wanted) -> Option<(Timestamp, Timestamp)> {
         let (keyspace, span) = wanted.keys.as_ref()?;
         let all = (Timestamp::ZERO, Timestamp(u64::MAX));
-        self.owners.covering(*keyspace, span)?.into_iter().try_fold(all, |(from, to), owner| {
-            let (above, streamed) = self.watermarks.stored(owner.range()?, origin)?;
-            Some((from.max(above), to.min(streamed)))
-        })
+        self.holdings.owners().covering(*keyspace, span)?.into_iter().try_fold(
+            all,
+            |(from, to), owner| {
+                let (above, streamed) = self.watermarks.stored(owner.range()?, origin)?;
+                Some((from.max(above), to.min(streamed)))
+            },
+        )
     }
 
     /// Returns D, capped at this node's last write.
