@@ -9,8 +9,11 @@
 //! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early, also behind a proxy |
 //! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
 //! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often, or is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
+//! | Is it [detoured](super::peers::PeerState::is_detoured)? | the connections to it pass through a relay | none | ignore its round trip, and choose no such relay |
+//! | Is it [lost](Cluster::is_lost)? | not live, and no live peer reaches it; or its store is damaged | a poll of the peers, and the caller's minimum | replace its replicas, forget it, or expire keys without it |
+//! | Is this node [starved](Cluster::is_starved)? | its process stalls far more than its peers | one window of samples | distrust its own timing of replies |
 //!
-//! Each answer describes only the link from this node, so none proves that a peer is lost. After a pause of this
+//! Except for *lost*, each answer about a peer describes only the link from this node. After a pause of this
 //! process, the answers are [stale](Cluster::is_liveness_stale).
 
 use std::collections::BTreeSet;
