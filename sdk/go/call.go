@@ -78,6 +78,7 @@ func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb
 	if isWrite(command) {
 		// A write needs a new id at a weaker level, so the client falls back, and not the node.
 		call.isWrite, call.weaker, command.Accept = true, command.Accept, nil
+		defer c.session.recordWrite(command)
 	}
 	call.beginRoute()
 	reply, err := call.retry(ctx)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -36,6 +37,10 @@ type session struct {
 	awayUntil time.Time
 	// Tokens from the detour that token does not cover yet.
 	unmerged [][]byte
+
+	// The records of the transactions that run at a moment. recordsMu guards them instead.
+	records   []*writtenKeys
+	recordsMu sync.Mutex
 }
 
 func (s *session) reset() {

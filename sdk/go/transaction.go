@@ -42,6 +42,8 @@ type Tx struct {
 	options *options
 	// It is nil if the run makes ordinary reads.
 	moment *moment
+	// For a transaction at a moment: the keys that its session has written since the run began.
+	sessionWrites *writtenKeys
 	// It is nil without tracing.
 	traceSpan tracing.Span
 	// Only the goroutine of the function uses these two.
@@ -132,6 +134,10 @@ func (tx *Tx) hasCommit() bool { return tx.moment == nil || !tx.moment.isRequire
 func (tx *Tx) run(function func(*Tx) error) error {
 	defer tx.enter()()
 	defer tx.close()
+	if tx.moment != nil && tx.hasCommit() {
+		tx.sessionWrites = newWrittenKeys()
+		defer tx.client.session.beginRecord(tx.sessionWrites)()
+	}
 	return function(tx)
 }
 
@@ -247,6 +253,9 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 	if err := tx.countReads(1); err != nil {
 		return nil, err
 	}
+	tx.abandonMomentIf(func(written *writtenKeys) bool {
+		return slices.ContainsFunc(keys, func(key string) bool { return written.hasKey(address{name, key}) })
+	})
 	err = tx.fetchAll(ctx, name, keys)
 	if err := cmp.Or(err, tx.countReads(-1)); err != nil {
 		return nil, err
@@ -265,6 +274,20 @@ func (tx *Tx) read(ctx context.Context, keyspace *Client, keys []string) ([]*pb.
 		results[i] = proto.CloneOf(result)
 	}
 	return results, nil
+}
+
+// abandonMomentIf abandons a transaction's moment before a read that includes a write of its own
+// session. That also holds for a key that the run has read already: only the check notices that its
+// value is old.
+func (tx *Tx) abandonMomentIf(isWritten func(*writtenKeys) bool) {
+	if tx.sessionWrites == nil {
+		return
+	}
+	tx.client.session.recordsMu.Lock()
+	defer tx.client.session.recordsMu.Unlock()
+	if isWritten(tx.sessionWrites) {
+		tx.moment.abandon()
+	}
 }
 
 // send makes a read of this run in a keyspace.
@@ -366,11 +389,7 @@ func (tx *Tx) changedRead(result Committed) string {
 	return address{failed.Keyspace, string(failed.Condition.Key)}.String()
 }
 
-func addressOf(write *pb.CommitWrite) address {
-	message := write.Write.ProtoReflect()
-	operation := message.Get(message.WhichOneof(message.Descriptor().Oneofs().ByName("operation"))).Message()
-	return address{write.Keyspace, string(operation.Interface().(interface{ GetKey() []byte }).GetKey())}
-}
+func addressOf(write *pb.CommitWrite) address { return address{write.Keyspace, keyOf(write.Write)} }
 
 // registerAfter returns the state of a register after a put or a delete, and nil for any other write.
 func registerAfter(write *pb.CommitWrite) *pb.GetResult {

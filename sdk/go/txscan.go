@@ -30,6 +30,7 @@ func (tx *Tx) Scan(ctx context.Context, keyspace *Client, prefix string, opts ..
 	if err := tx.countReads(1); err != nil {
 		return nil, err
 	}
+	tx.abandonMomentIf(func(written *writtenKeys) bool { return written.hasKeyIn(name, scan.keySpan) })
 	entries, err := tx.scanMerged(ctx, name, scan, buffered)
 	if err = cmp.Or(err, tx.countReads(-1)); err != nil {
 		return nil, err

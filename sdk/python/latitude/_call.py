@@ -10,6 +10,7 @@ from ._retries import backoff
 from ._session import Session
 from ._wait import Waiter, Waiters, now
 from ._window import Attempt
+from ._written_keys import addresses_of
 from .errors import (
     BLOCKS_SESSION,
     LatitudeError,
@@ -98,6 +99,7 @@ class Call:
         self._names_level = names_level
         self._context, self._command, self._deadline = context, command, deadline
         self._is_write = command.WhichOneof("operation") not in READS
+        self._has_ended = False
         # A write needs a new id at a weaker level, so the client falls back, and not the node.
         self._weaker = list(command.accept) if self._is_write else []
         if self._weaker:
@@ -173,16 +175,31 @@ class Call:
                 raise UnknownOutcomeError(error.reason, error.message) from None
             raise
         finally:
-            self.close()
+            self._end()
         if self._trace:
             self._trace.end(reply.receipt)
         return reply
 
     def cancel(self) -> None:
         """Ends the call, unless it has ended."""
-        self.close()
+        self._end()
         if self._trace:
             self._trace.cancel()
+
+    def _end(self) -> None:
+        """Records a write for the session's running transactions, whatever the outcome.
+
+        An error or a cancellation may hide an applied write, and a failed condition shows the caller a state that a
+        moment may lack.
+        """
+        self.close()
+        records = self._context.session.records
+        if records and self._is_write and not self._has_ended:
+            addresses = addresses_of(self._command)
+            with self._context.nodes.lock:
+                for record in records:
+                    record.add(addresses)
+        self._has_ended = True
 
     def close(self) -> None:
         """Gives up the attempt and the id."""

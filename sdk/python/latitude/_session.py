@@ -1,7 +1,8 @@
 """Sessions, and the slots of a stream in which a node merges the tokens of their concurrent commands."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from ._written_keys import WrittenKeys
 from .v1 import latitude_pb2 as pb
 
 _SLOTS_MAX = 1023
@@ -32,6 +33,8 @@ class Session:
     unmerged: frozenset[bytes] = frozenset()
     # Until then its calls begin on the detour, which has served one that the home node could not.
     detour_until: float = 0.0
+    # The records of the transactions that run at a moment.
+    records: set[WrittenKeys] = field(default_factory=set)
 
     def adopt(self, sent: bytes, token: bytes) -> bool:
         """Takes the token of a reply outside the slots. Returns False if a node must merge it instead."""

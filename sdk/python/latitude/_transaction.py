@@ -4,7 +4,8 @@ A transaction's function takes no locks. Each key and each span that it reads be
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
 
 After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of one
-log, so that run needs no commit. The function of `read` always runs at one moment, and never commits.
+log, so that run needs no commit. It abandons the moment when it reads a key that its session has written meanwhile.
+The function of `read` always runs at one moment, and never commits.
 """
 
 import bisect
@@ -26,6 +27,7 @@ from ._scan import Scan
 from ._span import Span
 from ._wait import now
 from ._warn import warn
+from ._written_keys import WrittenKeys
 from .errors import LatitudeError, UnknownOutcomeError, invalid
 from .ops import Data, Seconds, encode_each, milliseconds
 from .results import Entry, Level, Receipt, Version, Written, written
@@ -144,10 +146,18 @@ class Buffer:
         self._writes: dict[_Address, pb.TransactWrite] = {}
         # The written keys of each keyspace, in order.
         self._written: dict[str, list[bytes]] = {}
+        # For a transaction at a moment: the keys that its session has written since the run began.
+        self._session_writes = WrittenKeys() if moment and self._has_commit else None
+
+    def open(self) -> None:
+        if self._session_writes:
+            with self.sender.context.nodes.lock:
+                self.sender.context.session.records.add(self._session_writes)
 
     async def read(self, name: str, keys: list[bytes]) -> list[Entry]:
         """It reads scanned rows again, because they lack the time of their last change."""
         with self._reading():
+            self._abandon_moment_if(lambda written: any(written.has_key(name, key) for key in keys))
             for together in _chunks([key for key in keys if (name, key) not in self._reads], _ITEMS_MAX):
                 chunks = _chunks(together, _READ_KEYS_MAX)
                 reads = [pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)) for chunk in chunks]
@@ -160,6 +170,7 @@ class Buffer:
     async def read_value(self, name: str, key: bytes) -> Entry:
         self._check_open()
         if (name, key) in self._scanned and (name, key) not in self._reads:
+            self._abandon_moment_if(lambda written: written.has_key(name, key))
             return self._with_own_write(name, self._scanned[name, key])
         return (await self.read(name, [key]))[0]
 
@@ -168,6 +179,7 @@ class Buffer:
             return (await self._send([pb.Command(keyspace=name, scan=page)]))[0]
 
         with self._reading():
+            self._abandon_moment_if(lambda written: written.has_key_in(name, scan.span))
             buffered = self._writes_in(name, scan)
             entries, marks = await _scan.marked(read, scan, buffered, needs_marks=self._has_commit)
             for mark in marks:
@@ -198,6 +210,9 @@ class Buffer:
     def close(self) -> None:
         self.is_open = False
         self._is_unfinished |= bool(self._in_flight)
+        if self._session_writes:
+            with self.sender.context.nodes.lock:
+                self.sender.context.session.records.discard(self._session_writes)
 
     async def check_finished(self) -> None:
         # A task that the function has only created can show itself before the commit.
@@ -254,6 +269,17 @@ class Buffer:
             if not is_repeatable:
                 warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
                 outer.has_nested_writes = True
+
+    def _abandon_moment_if(self, is_written: Callable[[WrittenKeys], bool]) -> None:
+        """Abandons a transaction's moment before a read that includes a write of its own session.
+
+        That also holds for a key that the run has read already: only the check notices that its value is old.
+        """
+        if self._moment and self._session_writes:
+            with self.sender.context.nodes.lock:
+                must_abandon = is_written(self._session_writes)
+            if must_abandon:
+                self._moment.abandon()
 
     def _has_read(self, address: _Address) -> bool:
         name, key = address
@@ -475,6 +501,7 @@ async def _run_once(function: Callable[[R], Awaitable[T]], argument: R) -> T:
     buffer, enclosing = argument._buffer, _enclosing()
     _running.set((*enclosing, buffer))
     try:
+        buffer.open()
         started = function(argument)
         if not inspect.isawaitable(started):
             _reject_suspended(started, buffer)

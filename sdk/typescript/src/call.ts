@@ -1,6 +1,6 @@
 /** One command, from its first attempt to its result. */
 
-import type { MessageInitShape } from "@bufbuild/protobuf";
+import { fromBinary, type MessageInitShape } from "@bufbuild/protobuf";
 
 import { serialize } from "./arguments.js";
 import { Backoff, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
@@ -17,6 +17,7 @@ import { Route, usesLog } from "./route.js";
 import type { Session } from "./session.js";
 import type { RequestSpan, Tracer } from "./trace.js";
 import { now, sleep, within } from "./wait.js";
+import { addressesOf } from "./written-keys.js";
 
 const COMMAND_BYTES_MAX = 16 << 20;
 const PATIENCE_MS_MAX = 300_000;
@@ -219,7 +220,20 @@ class Call {
     } finally {
       this.#endId();
       this.#leaveWindow();
+      this.#recordWrite();
     }
+  }
+
+  /**
+   * Records a write for the session's running transactions, whatever the outcome. An error or a cancellation may hide an
+   * applied write, and a failed condition shows the caller a state that a moment may lack.
+   */
+  #recordWrite(): void {
+    const { records } = this.context.session;
+    if (!this.#isWrite || !records.size) return;
+    // The caller may have reused the buffers of its keys.
+    const addresses = addressesOf(fromBinary(pb.CommandSchema, this.#body));
+    for (const record of records) record.add(addresses);
   }
 
   async #finishDetour(reply: pb.Reply): Promise<void> {

@@ -526,6 +526,7 @@ export class Client {
     return {
       limits,
       nodes,
+      session: this.#context.session,
       describe(handle) {
         if (!(handle instanceof Client)) throw invalid("a keyspace must be a handle, such as `db.keyspace(name)`");
         if (!nodes.sharesCluster(handle.#context.nodes)) {

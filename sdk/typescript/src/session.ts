@@ -2,6 +2,7 @@
 
 import { EMPTY } from "./data.js";
 import { LatitudeError } from "./errors.js";
+import type { WrittenKeys } from "./written-keys.js";
 
 const TOKEN_CHARACTERS_MAX = 128 << 10;
 
@@ -24,6 +25,8 @@ export class Session {
   awayUntil = 0;
   /** Tokens from the detour that `token` does not cover yet. */
   unmerged: Uint8Array[] = [];
+  /** The records of the transactions that run at a moment. */
+  readonly records = new Set<WrittenKeys>();
 
   constructor(
     /** A client's own session begins again if no node can serve it. */

@@ -5,7 +5,8 @@
  * its writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
  *
  * After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of
- * one log, so that run needs no commit. The function of `read` always runs at one moment, and never commits.
+ * one log, so that run needs no commit. It abandons the moment when it reads a key that its session has written
+ * meanwhile. The function of `read` always runs at one moment, and never commits.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -25,10 +26,12 @@ import * as ops from "./ops.js";
 import type { Bounds, Expiring, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
 import { marked, type Scan, type Seen, select } from "./scan.js";
+import type { Session } from "./session.js";
 import { contains, covers } from "./span.js";
 import type { InRun } from "./trace.js";
 import { now, real, sleep } from "./wait.js";
 import { warn } from "./warn.js";
+import { WrittenKeys } from "./written-keys.js";
 
 // The first and the longest pause before a function runs again.
 const [PAUSE_MS_MIN, PAUSE_MS_MAX] = [2, 500];
@@ -54,6 +57,7 @@ export interface Changes {
 export interface Sender {
   limits: Limits;
   nodes: Nodes;
+  session: Session;
   describe(keyspace: Client): { name: string; ttlMs: bigint | undefined };
   /** Prepares a request with the whole timeout. A commit that is cut short would have an unknown outcome. */
   prepare(keyspace: string, operation: ops.Operation["operation"]): Send;
@@ -75,6 +79,8 @@ export type View = Pick<Transaction, "get" | "getJson" | "counter" | "getMany" |
 export class Transaction {
   readonly #sender: Sender;
   readonly #moment: Moment | undefined;
+  /** For a transaction at a moment: the keys that its session has written since the run began. */
+  readonly #sessionWrites: WrittenKeys | undefined;
   readonly #reads = new Map<string, Read>();
   /** The rows that scans have returned with their values. The spans protect them. */
   readonly #scanned = new Map<string, Seen>();
@@ -90,6 +96,7 @@ export class Transaction {
 
   private constructor(sender: Sender, moment: Moment | undefined) {
     [this.#sender, this.#moment] = [sender, moment];
+    this.#sessionWrites = moment && !moment.isRequired ? new WrittenKeys() : undefined;
   }
 
   /** @internal */
@@ -207,9 +214,11 @@ export class Transaction {
       return result;
     };
     runningCount++;
+    if (this.#sessionWrites) this.#sender.session.records.add(this.#sessionWrites);
     const started = running.run([...Transaction.#enclosing(), this], () => Promise.resolve().then(start));
     const [outcome] = await Promise.allSettled([started]);
     [this.#isOpen, this.#isUnfinished] = [false, this.#readsInFlight > 0];
+    if (this.#sessionWrites) this.#sender.session.records.delete(this.#sessionWrites);
     // While the storage is enabled, Node.js 20 tracks every promise of the process.
     if (--runningCount === 0) running.disable();
     return outcome;
@@ -225,6 +234,7 @@ export class Transaction {
     this.#checkOpen();
     checkOptions("tx.scan", options);
     const [{ name }, scan] = [this.#sender.describe(keyspace), select(prefix, options)];
+    if (this.#sessionWrites?.hasKeyIn(name, scan)) this.#moment?.abandon();
     const read = (value: pb.Scan) => this.#send(name, { case: "scan", value });
     const { entries, marks } = await marked(read, scan, this.#writesIn(name, scan), this.#hasCommit);
     this.#checkOpen();
@@ -260,6 +270,8 @@ export class Transaction {
   async #read(keyspace: Client, names: readonly Data[], wanted?: "register" | "counter"): Promise<Entry[]> {
     this.#checkOpen();
     const [{ name }, keys] = [this.#sender.describe(keyspace), encodeAll(names, "`keys`").map(copy)];
+    // This includes the keys that the run has read already: only the check notices that their values are old.
+    if (keys.some((key) => this.#sessionWrites?.hasKey(name, key))) this.#moment?.abandon();
     // A scanned row lacks `changed`, so it serves only the calls that return a bare value.
     const known = (target: string) => this.#reads.get(target) ?? (wanted && this.#scanned.get(target));
     const unread = keys.filter((key) => !known(address(name, key)));
