@@ -3,10 +3,15 @@
 //! In the column `limit`, a comment follows each number, as in `4 KiB<!--types/src/key.rs:KEY_LEN_MAX-->`. It names a
 //! file below `crates`, and a constant or a field's default. `NAME.1` is the second part of a tuple or a range.
 //! The test reads the source, because most of these constants are private.
+//!
+//! The table of known limitations also has measured figures, so a number there needs no comment.
 
 use crate::repository::read;
 
 const PAGE: &str = "docs/reference/limits.md";
+
+/// The heading that follows the known limitations.
+const SIZES: &str = "\n## Keys and values\n";
 
 /// The value of the only number in a text, such as `to 1,024 KiB`.
 fn shown(text: &str) -> Option<u64> {
@@ -64,12 +69,17 @@ fn check(piece: &str) -> Result<(), String> {
     }
 }
 
+/// The cells of the column `limit`, split after each comment.
+fn pieces(tables: &str) -> impl Iterator<Item = &str> {
+    tables.lines().filter_map(|line| line.split('|').nth(2)).flat_map(|cell| cell.split("-->"))
+}
+
 #[test]
 fn every_limit_equals_its_constant() {
     let page = read(PAGE);
-    let cells: Vec<_> = page.lines().filter_map(|line| line.split('|').nth(2)).collect();
-    assert!(cells.len() > 40, "{cells:?}");
-    let pieces = cells.iter().flat_map(|cell| cell.split("-->"));
+    let (known, sizes) = page.split_once(SIZES).expect("the page has this heading");
+    assert!(sizes.matches("-->").count() > 40, "{sizes}");
+    let pieces = pieces(known).filter(|piece| piece.contains("<!--")).chain(pieces(sizes));
     let wrong: Vec<_> = pieces.filter_map(|piece| check(piece).err()).collect();
     assert!(wrong.is_empty(), "{PAGE}:\n{}", wrong.join("\n"));
 }
