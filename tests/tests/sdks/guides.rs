@@ -1,4 +1,4 @@
-//! Runs the programs of each SDK's guide, and its example.
+//! Runs the programs of each SDK's guide, and its example, and the program of the README.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,16 +18,18 @@ use super::install::{self, SDKS, run, shell};
 use super::url;
 
 /// A page, and how its blocks run as one program.
-struct Guide {
-    page: &'static str,
+struct Guide<'a> {
+    page: &'a str,
     /// The language of the blocks, and the file that they are joined in.
     blocks: (&'static str, &'static str),
     script: &'static str,
     /// The start of a line that prints, and of its comment with the output.
     prints: (&'static str, &'static str),
+    /// The page shows at least this many lines of output. With fewer, the test has missed its blocks.
+    outputs_min: usize,
 }
 
-impl Guide {
+impl Guide<'_> {
     /// Runs the page against a new node, and then `example` against the same node.
     async fn check(
         &self,
@@ -51,7 +53,7 @@ impl Guide {
         let expected: Vec<_> =
             prints.filter_map(|line| Some(line.split_once(self.prints.1)?.1)).collect();
         let printed = timeout(5 * TIMEOUT, shell(project, self.script)).await??;
-        ensure!(expected.len() > 10 && printed.lines().eq(expected), "{printed}");
+        ensure!(expected.len() >= self.outputs_min && printed.lines().eq(expected), "{printed}");
         example(&node, dir.path()).await?;
         node.stop().await?;
         dir.discard();
@@ -73,6 +75,21 @@ async fn curl(dir: &Path, words: String) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn python_prints_what_the_readme_says() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    let page = std::fs::read_to_string(format!("{SDKS}/../README.md"))?;
+    let guide = Guide {
+        page: &page,
+        blocks: ("python", "readme.py"),
+        script: "bin/python readme.py",
+        prints: ("print(", "  # "),
+        outputs_min: 2,
+    };
+    let no_example = async |_: &Single, _: &Path| Ok(());
+    guide.check(install::python().await?, no_example).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn python_prints_what_its_page_says_and_a_cookie_carries_a_cart() -> Result<()> {
     latitude_tests::needs!(SDKS);
     let guide = Guide {
@@ -80,6 +97,7 @@ async fn python_prints_what_its_page_says_and_a_cookie_carries_a_cart() -> Resul
         blocks: ("python", "guide.py"),
         script: "bin/python guide.py",
         prints: ("print(", "  # "),
+        outputs_min: 11,
     };
     let project = install::python().await?;
     let example = async |node: &Single, dir: &Path| {
@@ -113,6 +131,7 @@ async fn typescript_prints_what_its_page_says_and_two_config_services_agree() ->
         script: "source/node_modules/.bin/tsc --strict --skipLibCheck --module nodenext --target es2023 \
                  --types node guide.ts config-service.ts; node guide.js",
         prints: ("console.log(", " // "),
+        outputs_min: 11,
     };
     let project = install::typescript().await?;
     let example = async |node: &Single, dir: &Path| {
@@ -143,6 +162,7 @@ async fn go_prints_what_its_page_says_and_a_standby_takes_over_the_jobs() -> Res
         blocks: ("go", "main.go"),
         script: "go mod tidy; go run -buildvcs=false .",
         prints: ("fmt.Println(", " // "),
+        outputs_min: 11,
     };
     let project = install::go().await?;
     let example = async |node: &Single, _: &Path| {
