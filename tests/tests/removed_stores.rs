@@ -60,6 +60,32 @@ async fn a_single_node_refuses_writes_and_still_exports_its_rows() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_loss_of_an_older_journal_file_stops_writes_and_the_rows_can_be_saved() -> Result<()> {
+    let dir = RunDir::new("removed-segment")?;
+    let (store, address) = (dir.path().join("store"), Single::free_address()?);
+    let node = Single::start(&store, address, &[])?;
+    node.serves().await?;
+    let cli = Cli::new(&[address], dir.path());
+    // The log entry of this value points into the first file.
+    cli.ok(&format!("put old {}", "0123456789".repeat(100))).await?;
+    node.stop().await?;
+    // Each start begins a new file.
+    let node = Single::start(&store, address, &[])?;
+    node.serves().await?;
+    cli.ok("put new 2").await?;
+    let rows = cli.ok("export").await?;
+
+    fs::remove_file(store.join("journal/000000000001.seg"))?;
+    notices(&node.client(), address, 2).await?;
+    refuses_writes(&node.client(), "default").await?;
+    ensure!(cli.ok("export").await? == rows);
+    ensure!(node.output()?.contains("000000000001.seg is missing"));
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result<()> {
     let flags = ["--round-trip-max", "20ms", "--replace-after", "1s", "--rebalance", "false"];
     let fixture =

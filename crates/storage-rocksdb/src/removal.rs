@@ -30,8 +30,10 @@ use crate::ticker::Ticker;
 
 /// RocksDB opens this many tables at its start, and the others at their first read (`kInitialLoadLimit`).
 const TABLES_OPENED_AT_START: usize = 16;
-/// A store can have thousands of tables, so only one of this many checks looks for them.
+/// A store can have thousands of tables and kept segments, so only one of this many checks looks for them all.
 pub(crate) const CHECKS_PER_LISTING: u64 = 10;
+/// The other checks cover this many segments, the newest. A journal has more only while it keeps logs for absent members.
+pub(crate) const SEGMENTS_PER_CHECK: usize = 64;
 
 pub(crate) struct Removal {
     /// Parts that keep their identity while the store is open. The handles prevent the reuse of their inodes.
@@ -79,12 +81,14 @@ impl Removal {
     /// See [`Engine::check_files`](latitude_storage::Engine::check_files).
     pub(crate) fn check(&self, store: &Store, wait: Wait) -> Result<()> {
         let Some(evidence) = self.evidence() else {
-            let mut result = self.compare_files();
+            let mut result = self.compare_files(SEGMENTS_PER_CHECK);
             if self.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(CHECKS_PER_LISTING)
                 && result.is_ok()
                 && self.evidence().is_none()
             {
-                wait(&mut || result = self.find_missing_live_file(store));
+                wait(&mut || {
+                    result = self.find_missing_live_file(store).and(self.compare_files(usize::MAX));
+                });
             }
             return result;
         };
@@ -100,7 +104,7 @@ impl Removal {
     pub(crate) fn is_proven(&self) -> bool {
         if self.evidence().is_none() {
             // The next check reports the error.
-            let _ = self.compare_files();
+            let _ = self.compare_files(SEGMENTS_PER_CHECK);
         }
         self.evidence().is_some()
     }
@@ -162,11 +166,13 @@ impl Removal {
         Ok(names.chain([manifest.trim_end()]).map(|name| database.join(name)).collect())
     }
 
-    fn compare_files(&self) -> Result<()> {
-        // The journal renames and deletes no segment while this is held.
+    /// Looks for the parts, and for this many of the newest segments.
+    fn compare_files(&self, segments_max: usize) -> Result<()> {
+        // A replay or a row may need each of these. The journal renames and deletes none of them while this is held,
+        // even if it retires one meanwhile.
         let segments = self.journal.segments();
-        let newest =
-            segments.values().rev().find_map(|segment| Some((&segment.path, segment.file.get()?)));
+        let newest = segments.values().rev().take(segments_max);
+        let newest = newest.filter_map(|segment| Some((&segment.path, segment.file.get()?)));
         let open = self.parts.iter().map(|(path, file)| (path, file)).chain(newest);
         let mut result = Ok(());
         for (path, file) in

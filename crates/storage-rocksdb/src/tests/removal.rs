@@ -5,9 +5,26 @@ use std::os::unix::fs::symlink;
 
 use latitude_storage::{Batch, Column, Engine, Scan, View};
 
-use super::files::{STORE, copied, keys, killed, open, put};
-use crate::removal::{CHECKS_PER_LISTING, open_tables};
+use super::files::{STORE, copied, keys, killed, open, put, segments};
+use crate::removal::{CHECKS_PER_LISTING, SEGMENTS_PER_CHECK, open_tables};
 use crate::{Options, RocksEngine, database};
+
+/// Writes rows until the journal has begun this many more segments.
+fn add_segments(engine: &RocksEngine, count: usize) {
+    let last = || engine.store.journal.end().location.segment;
+    let goal = last() + count as u64;
+    while last() < goal {
+        put(engine, &format!("{:08}", engine.sequence()));
+    }
+    engine.sync().unwrap();
+}
+
+fn delete_rows(engine: &RocksEngine) {
+    let mut batch = Batch::new();
+    batch.delete_range(Column::Log, "0", "9");
+    batch.delete_range(Column::Base, "0", "9");
+    engine.write(batch).unwrap();
+}
 
 #[test]
 fn only_a_missing_or_different_part_proves_a_removal() {
@@ -46,6 +63,85 @@ fn a_deleted_table_or_manifest_proves_a_removal() {
         assert!(engine.removal().unwrap().contains(kind));
         assert_eq!(keys(&engine), ["a"]);
     }
+}
+
+#[test]
+fn the_next_check_notices_the_loss_of_any_segment() {
+    // After a restart no replay needs the segments, but rows point into them.
+    for (index, restarts, state) in
+        [(0, false, "missing"), (1, false, "a different file"), (0, true, "missing")]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let mut engine = open(directory.path());
+        add_segments(&engine, 3);
+        if restarts {
+            drop(engine);
+            engine = open(directory.path());
+        }
+        assert_eq!((engine.check_files(), engine.removal()), (Ok(()), None));
+        let (rows, path) = (keys(&engine), &segments(directory.path())[index]);
+
+        fs::remove_file(path).unwrap();
+        if state != "missing" {
+            fs::write(path, "").unwrap();
+        }
+        engine.check_files().unwrap();
+        assert_eq!(engine.removal(), Some(&*format!("{} is {state}", path.display())));
+        assert_eq!(keys(&engine), rows);
+    }
+}
+
+#[test]
+fn the_oldest_segment_of_a_long_journal_is_checked_with_the_tables() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    add_segments(&engine, SEGMENTS_PER_CHECK);
+    assert_eq!((engine.check_files(), engine.removal()), (Ok(()), None));
+    let oldest = &segments(directory.path())[0];
+    fs::remove_file(oldest).unwrap();
+    (0..CHECKS_PER_LISTING).for_each(|_| engine.check_files().unwrap());
+    assert_eq!(engine.removal(), Some(&*format!("{} is missing", oldest.display())));
+}
+
+#[test]
+fn the_loss_of_a_retired_segment_is_no_removal() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut engine = open(directory.path());
+    let mut collector = engine.take_collector();
+    add_segments(&engine, 3);
+    delete_rows(&engine);
+    engine.flush();
+    collector.round().unwrap();
+    assert_eq!(engine.store.journal.segments().len(), 1);
+
+    let spares = &segments(directory.path())[..3];
+    spares.iter().for_each(|spare| fs::remove_file(spare).unwrap());
+    add_segments(&engine, 3);
+    (0..CHECKS_PER_LISTING).for_each(|_| engine.check_files().unwrap());
+    assert_eq!(engine.removal(), None);
+    assert_eq!(keys(&open(killed(&engine).path())), keys(&engine));
+}
+
+#[test]
+fn segments_that_the_store_deletes_or_reuses_during_a_check_are_no_removal() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut engine = open(directory.path());
+    let (mut collector, engine) = (engine.take_collector(), &engine);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            // The files of a round are too many to reuse them all, so the collector deletes some.
+            for _ in 0..20 {
+                add_segments(engine, 12);
+                delete_rows(engine);
+                collector.round().unwrap();
+                collector.round().unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            assert_eq!((engine.check_files(), engine.removal()), (Ok(()), None));
+        }
+    });
+    assert!(segments(directory.path()).len() < 100, "the checks keep the files of 240 segments");
 }
 
 #[test]
