@@ -6,6 +6,7 @@ mod long_ids;
 mod memory;
 mod nginx;
 mod refusals;
+mod removes;
 mod retries;
 
 use std::net::SocketAddr;

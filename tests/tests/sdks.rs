@@ -25,6 +25,7 @@ mod logins;
 mod outages;
 mod python;
 mod queries;
+mod removes;
 mod rust;
 mod slips;
 mod slots;

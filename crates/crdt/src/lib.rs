@@ -17,6 +17,7 @@
 //! - Removing an id that is not live *spends* it: the id goes into the table of ids, and an operation that
 //!   arrives later with this id adds nothing. So an add and its remove merge in any order.
 //! - An id adds once. If a write was retried at another node, every copy still removes the ids that it lists.
+//!   So an origin does not list an element that may follow an earlier copy ([`Listing`]).
 //!
 //! A register has no elements: the write with the larger time wins. Each add to a counter takes effect once;
 //! a reset or a delete removes everything folded before its log position.
@@ -40,6 +41,7 @@ mod content;
 mod edit;
 mod gc;
 mod ids;
+mod listing;
 mod load;
 mod merge;
 mod op;
@@ -52,6 +54,7 @@ pub use content::{Content, Element, WritePosition};
 pub use edit::Edit;
 pub use gc::Horizon;
 pub use ids::{IdStatus, Ids, Transient};
+pub use listing::Listing;
 pub use load::Load;
 pub use merge::{MergeError, Outcome, State, Write};
 pub use op::{Expected, LockOp, Op, OpError, Returns, Touched, Traits};

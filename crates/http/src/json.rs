@@ -145,6 +145,8 @@ pub fn receipt(receipt: &v1::Receipt) -> Json {
         json["duplicate"] = word(receipt.duplicate().as_str_name()).into();
         json["retry_safe"] = receipt.retry_safe.into();
         json["durable_on"] = json!(receipt.durable_on);
+    }
+    if receipt.superseded || receipt.duplicate() != v1::Duplicate::Unspecified {
         json["superseded"] = receipt.superseded.into();
     }
     // Only a full receipt has a proof.

@@ -23,6 +23,7 @@
 mod applied;
 mod batching;
 mod checkpoint;
+mod copies;
 mod delivery;
 mod dependencies;
 mod flow_control;

@@ -99,8 +99,8 @@ pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use key_locks::{KeyLock, Locks, RECORD_BYTES_MAX, RECORDS_MAX};
 pub use latitude_crdt::{
-    Content, Edit, Element, Expected, Load, LockOp, Op, OpError, Returns, Sibling, Touched, Traits,
-    Value, ValueType,
+    Content, Edit, Element, Expected, Listing, Load, LockOp, Op, OpError, Returns, Sibling,
+    Touched, Traits, Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, LOCKS_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};

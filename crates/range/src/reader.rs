@@ -295,14 +295,15 @@ impl<'a> Reader<'a> {
         Ok(Some(row.expiring(lifetime.expires).touched_at(shown.and_then(|row| row.touched()))))
     }
 
-    /// The ids that a local write at `origin` must list, although deltas of other origins hide them from
-    /// [`Reader::get`].
+    /// The id and time of each element that a local write at `origin` must list, although deltas of other origins
+    /// hide it from [`Reader::get`].
     pub fn repeated_removals(
         &self,
         key: &Key,
         op: &Op,
+        context: &[OperationId],
         origin: NodeId,
-    ) -> Result<Vec<OperationId>, ApplyError> {
+    ) -> Result<Vec<(OperationId, Timestamp)>, ApplyError> {
         let (mut own, mut foreign) = (Vec::new(), Vec::new());
         for delta in self.unfolded_of(key) {
             let writes = if delta.origin == origin { &mut own } else { &mut foreign };
@@ -312,7 +313,7 @@ impl<'a> Reader<'a> {
             return Ok(Vec::new());
         }
         let base = self.stored(key)?.map(|row| row.content).unwrap_or_default();
-        Ok(repeated_removals(op, base.elements(), &own, &foreign))
+        Ok(repeated_removals(op, context, base.elements(), &own, &foreign))
     }
 
     /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is

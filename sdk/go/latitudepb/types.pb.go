@@ -666,7 +666,8 @@ type Receipt struct {
 	// dependencies belong to other ranges, so the request did not wait for them.
 	Capped []*Capped `protobuf:"bytes,23,rep,name=capped,proto3" json:"capped,omitempty"`
 	// True if the write was accepted but loses to a write with a higher timestamp that this replica holds.
-	// False does not prove that the write wins.
+	// False does not prove that the write wins. For a causal or eventual remove: it has left an element that is
+	// younger than its birth, because that add may follow an earlier copy. A short receipt reports that too.
 	Superseded bool `protobuf:"varint,24,opt,name=superseded,proto3" json:"superseded,omitempty"`
 	// For a causal get, the last commit timestamp at which the Raft log may have changed the key, also if the key
 	// does not exist. Two gets with equal `changed` and `unfolded` have read the same writes.

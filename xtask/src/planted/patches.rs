@@ -88,7 +88,7 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "b20-removals-not-repeated",
         file: "crates/node/src/kv/write/local.rs",
-        right: "let repeated = match is_remove {",
+        right: "let repeated = match is_remove || !context.is_empty() {",
         wrong: "let repeated = match false {",
         program: SIM,
         test: "a_remove_holds_when_it_is_folded_before_an_earlier_one",
@@ -116,6 +116,22 @@ pub(super) const ALL: &[Patch] = &[
         wrong: "session.observe_entry(handle.id(), epoch, bound);",
         program: SIM,
         test: "a_remove_holds_after_a_retry_at_a_node_that_has_missed_a_split",
+    },
+    Patch {
+        name: "b20-context-not-repeated",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "match is_remove || !context.is_empty() {",
+        wrong: "match is_remove {",
+        program: SIM,
+        test: "a_write_with_a_context_brings_back_no_replaced_sibling",
+    },
+    Patch {
+        name: "b21-younger-listed",
+        file: "crates/node/src/kv/write/local.rs",
+        right: "if is_known { Timestamp::ZERO } else { held_up_to }",
+        wrong: "Timestamp::MAX.max(held_up_to)",
+        program: SIM,
+        test: "a_late_copy_keeps_a_later_element",
     },
     Patch {
         name: "p33-promises-ignored",

@@ -145,7 +145,8 @@ pub struct Receipt {
     /// The local writes that the result includes and that were not in the replica's Raft log yet, by origin.
     pub unfolded: Vec<Unfolded>,
     /// True if the write was accepted but is known to lose to a write with a higher timestamp. No read will
-    /// return it.
+    /// return it. For a causal or eventual remove, true if it has left an element that was added after the remove's id
+    /// was created. A short receipt reports that too.
     pub superseded: bool,
     /// The sealed origins of the range, each with the last origin timestamp that it accepted there. The
     /// request did not wait for the session's later dependencies on these nodes, which belong to other

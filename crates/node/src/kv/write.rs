@@ -2,6 +2,7 @@
 //! node's stream. [`acks`] then waits for the replicas that the client requires.
 
 mod acks;
+mod copies;
 mod follower;
 mod local;
 pub(super) mod log;

@@ -12,7 +12,7 @@ use crate::kv::{Kv, quorum};
 use crate::replica::handle::Replica;
 
 /// A dependency that this node lacks.
-pub(super) enum Unmet {
+pub(crate) enum Unmet {
     /// Local writes of this origin.
     Stream(NodeId),
     /// Log entries of these ranges, or the proof that there are none.
@@ -20,7 +20,7 @@ pub(super) enum Unmet {
 }
 
 /// The subjects of [`Unmet::error`].
-pub(super) const SESSION: &str = "the session";
+pub(crate) const SESSION: &str = "the session";
 pub(super) const RESULT: &str = "the result of this read";
 
 /// The most ranges that an error names.
@@ -86,7 +86,7 @@ pub(crate) struct Waiter<'a> {
 
 impl Waiter<'_> {
     /// Waits until `unmet` returns `None`. `dependent` is the subject of the error.
-    pub(super) async fn until_met(
+    pub(crate) async fn until_met(
         self,
         dependent: &str,
         unmet: impl Fn() -> Option<Unmet>,

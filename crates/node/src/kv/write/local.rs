@@ -6,7 +6,7 @@ use std::time::Duration;
 use latitude_consensus::Summary;
 use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Op, Origin, OriginState, ValueType, WriteResult};
+use latitude_range::{Listing, Op, Origin, OriginState, ValueType, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_storage::Tier;
@@ -38,8 +38,10 @@ struct Found {
     in_base: bool,
     /// The version of a register, if it was read.
     current_version: Option<WriteTime>,
-    /// The ids that the write removes.
-    removed_ids: Vec<OperationId>,
+    /// The ids that the write removes, and the elements that it leaves.
+    listing: Listing,
+    /// The time up to which this node needs all streams, to tell whether the write may remove those elements too.
+    needs_streams_up_to: Option<Timestamp>,
 }
 
 impl Found {
@@ -57,7 +59,8 @@ impl Found {
             relies_on: None,
             in_base: false,
             current_version: None,
-            removed_ids: Vec::new(),
+            listing: Listing::default(),
+            needs_streams_up_to: None,
         })
     }
 }
@@ -88,7 +91,7 @@ impl Serving<'_> {
             self.wait_for_own_writes().await?;
         }
         let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
-        let Found { epoch, base, relies_on, in_base, current_version, removed_ids } =
+        let Found { epoch, base, relies_on, in_base, current_version, listing, .. } =
             self.find(key, op, context, &id).await?;
         if let Some(entry) = relies_on {
             // The origin timestamp must be above that entry (INV-2).
@@ -102,7 +105,7 @@ impl Serving<'_> {
             op: op.clone(),
             id,
             level: request.plan.level,
-            removed_ids,
+            removed_ids: listing.ids,
             extensions: request.operation.extensions(),
             deps: if is_causal {
                 self.causal_deps(epoch, relies_on)
@@ -135,12 +138,13 @@ impl Serving<'_> {
         let duplicate = taken.is_none_or(|taken| taken.duplicate);
         let mut receipt = self.receipt();
         receipt.version = Some(version.to_wire());
+        receipt.superseded = listing.is_superseded;
         if self.wants_full_receipt() {
             receipt.set_proof(v1::Proof::Durable);
-            receipt.superseded = current_version.is_some_and(|other| other > version);
+            receipt.superseded |= current_version.is_some_and(|other| other > version);
             receipt.set_duplicate(match duplicate {
                 true => v1::Duplicate::Yes,
-                // The base keeps only the winning write of a register.
+                // The base keeps only the winning write of a register. A remove may have a copy at another origin.
                 false if receipt.superseded => v1::Duplicate::Unknown,
                 false => v1::Duplicate::No,
             });
@@ -226,9 +230,16 @@ impl Serving<'_> {
         {
             return Ok(found);
         }
-        let (key, op, context, id) = (key.clone(), op.clone(), context.to_vec(), *id);
-        self.read_base(move |serving, tier| serving.read_state(tier, &key, &op, &context, &id))
-            .await
+        let read = || {
+            let (key, op, context, id) = (key.clone(), op.clone(), context.to_vec(), *id);
+            self.read_base(move |serving, tier| serving.read_state(tier, &key, &op, &context, &id))
+        };
+        let found = read().await?;
+        match found.needs_streams_up_to {
+            // One wait is enough: an element that arrives during it is concurrent with this write.
+            Some(time) if Box::pin(self.wait_for_copies(time)).await? => read().await,
+            _ => Ok(found),
+        }
     }
 
     fn read_state(
@@ -244,6 +255,9 @@ impl Serving<'_> {
         // The write removes the state that a read at its level would return here.
         let target = Target { kv, handle, level, spans, unit: Unit::Nothing, now: Timestamp::ZERO };
         let view = View::open(&target);
+        let is_remove = self.removes_local_state(op, !context.is_empty());
+        // Read before the search for a copy, so that the search covers all of it.
+        let held_up_to = if is_remove { self.copies_held_up_to() } else { Timestamp::ZERO };
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
         let has_unfolded_rival = kv.streams.holds_rival(handle.id(), id);
@@ -264,11 +278,14 @@ impl Serving<'_> {
         if is_reused {
             return Err(latitude_range::Refusal::IdReused.into_error());
         }
-        let is_remove = self.removes_local_state(op, !context.is_empty());
+        let context = if value_type == ValueType::Siblings { context } else { &[] };
         let swept = reader.meta().gc_commit_ts;
         let read = view.read(kv, handle, reader, |reader| {
-            let repeated = match is_remove {
-                true => reader.repeated_removals(key, op, kv.cluster.node()?).map_err(internal)?,
+            let repeated = match is_remove || !context.is_empty() {
+                true => {
+                    let origin = kv.cluster.node()?;
+                    reader.repeated_removals(key, op, context, origin).map_err(internal)?
+                }
                 false => Vec::new(),
             };
             Ok((reader.get(key).map_err(internal)?, repeated))
@@ -276,19 +293,18 @@ impl Serving<'_> {
         let (seen, repeated) = read.for_write();
         let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
         let relies_on = is_remove.then_some(changed);
-        // A put of siblings replaces those that its client has read. Any other write removes the state
-        // visible here.
         let current_version = match value_type {
             ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
             _ => None,
         };
         let seen = seen.map(|row| row.state()).unwrap_or_default();
-        let removed_ids = match value_type {
-            ValueType::Siblings if !context.is_empty() => context.to_vec(),
-            _ => [seen.ids_removed_by(id, op), repeated].concat(),
-        };
-        // A retry of an accepted write must succeed like the original.
         let is_known = in_base || in_overlay;
+        // A fold may hide the known copy from the streams, which then store this list too.
+        let no_copy_up_to = if is_known { Timestamp::ZERO } else { held_up_to };
+        let listing = Listing::new(&seen, id, op, context, &repeated, no_copy_up_to);
+        let needs_streams_up_to = listing.youngest_left.filter(|_| !is_known);
+        let removed_ids = &listing.ids;
+        // A retry of an accepted write must succeed like the original.
         if !is_known && removed_ids.len() > REMOVED_IDS_MAX {
             let message = format!(
                 "the write would remove {} earlier writes to the key, but a causal or eventual \
@@ -297,10 +313,10 @@ impl Serving<'_> {
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
         }
-        if !is_known && !seen.has_room_for(value_type, op, &removed_ids) {
+        if !is_known && !seen.has_room_for(value_type, op, removed_ids) {
             return Err(latitude_range::Refusal::Full.into_error());
         }
-        Ok(Found { epoch, base, relies_on, in_base, current_version, removed_ids })
+        Ok(Found { epoch, base, relies_on, in_base, current_version, listing, needs_streams_up_to })
     }
 
     /// Whether the write removes the state visible here. A write of siblings with a context removes only

@@ -310,7 +310,8 @@ export type Receipt = Message<"latitude.v1.Receipt"> & {
 
   /**
    * True if the write was accepted but loses to a write with a higher timestamp that this replica holds.
-   * False does not prove that the write wins.
+   * False does not prove that the write wins. For a causal or eventual remove: it has left an element that is
+   * younger than its birth, because that add may follow an earlier copy. A short receipt reports that too.
    *
    * @generated from field: bool superseded = 24;
    */
