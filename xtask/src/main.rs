@@ -21,6 +21,7 @@ mod docs;
 mod figures;
 mod fuzz;
 mod graph;
+mod npm;
 mod packages;
 mod pgo;
 mod planted;

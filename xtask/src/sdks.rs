@@ -5,13 +5,13 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::cargo::{self, Metadata, run};
-use crate::packages;
+use crate::{npm, packages};
 
 /// Runs each language's linter and type checker, and fails if generated code is older than `proto/`.
 pub(crate) fn check() -> Result<()> {
     require_toolchains()?;
     python()?;
-    typescript()?;
+    npm::check("sdk/typescript")?;
     go()
 }
 
@@ -41,14 +41,6 @@ fn require_toolchains() -> Result<()> {
         "Go 1.26 or later",
         Command::new("go").current_dir(cargo::root().join("sdk/go")).args(["list", "-m"]),
     )
-}
-
-fn typescript() -> Result<()> {
-    let npm = |args: &[&str]| {
-        run(Command::new("npm").current_dir(cargo::root().join("sdk/typescript")).args(args))
-    };
-    npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund"])?;
-    npm(&["run", "--silent", "check"])
 }
 
 fn go() -> Result<()> {
