@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use latitude_client::{Client, Level, Session, wire};
+use latitude_client::{CasOutcome, Client, Level, Session, wire};
 use latitude_tests::cli::Cli;
 use latitude_tests::raw::{Raw, command, get, put};
 use latitude_tests::single::Single;
@@ -143,6 +143,21 @@ async fn a_condition_without_a_session_sees_the_last_local_write() -> Result<()>
             Some(Reply::CompareAndSet(swapped)) => ensure!(swapped.applied, "turn {turn}"),
             other => anyhow::bail!("no answer to a compare-and-set: {other:?}"),
         }
+    }
+    node.stop().await
+}
+
+/// Two workers share a node, and each has its own session.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_condition_with_a_session_sees_the_local_write_of_another_client() -> Result<()> {
+    let (node, _store) = node().await?;
+    let (first, second) = (node.client().keyspace(CAUSAL), node.client().keyspace(CAUSAL));
+    second.put("warm", "up").await?;
+    for turn in 0..TIMES {
+        let key = format!("k{turn}");
+        first.put(&key, "first").await?;
+        let outcome = second.put_if_absent(&key, "second").await?.value;
+        ensure!(matches!(outcome, CasOutcome::Mismatch { .. }), "turn {turn}: {outcome:?}");
     }
     node.stop().await
 }

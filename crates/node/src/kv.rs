@@ -14,6 +14,7 @@
 
 mod at_moment;
 pub(crate) mod commit;
+mod condition_folds;
 pub(crate) mod consumers;
 pub(crate) mod deadlines;
 mod disk;

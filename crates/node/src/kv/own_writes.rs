@@ -56,7 +56,7 @@ pub(crate) fn session_of_own_writes(
     Some(session)
 }
 
-/// On the leader: serves a distant follower whose read waits for a fold.
+/// On the leader: serves a follower whose read or condition waits for a fold.
 pub(crate) async fn on_fold_request(kv: &Kv, range: RangeId, body: &[u8]) -> Result<(), Error> {
     let needed = postcard::from_bytes(body).map_err(|_| {
         Error::new(Reason::Malformed, "a node has sent an invalid request for a fold")

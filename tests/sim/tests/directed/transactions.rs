@@ -1,5 +1,6 @@
 //! The coordinator of a transaction, the queues at its locks, and the nodes that settle it.
 
+mod conditions;
 mod cuts;
 mod folds;
 mod hot_counter;
