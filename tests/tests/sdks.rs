@@ -23,6 +23,7 @@ mod histories;
 mod install;
 mod logins;
 mod outages;
+mod own_writes;
 mod python;
 mod queries;
 mod removes;

@@ -8,3 +8,4 @@ pub(crate) mod receipt;
 pub(crate) mod session;
 pub(crate) mod stages;
 pub(crate) mod typed;
+pub(crate) mod written_keys;

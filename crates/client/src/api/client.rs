@@ -375,6 +375,7 @@ impl Builder {
             links: Mutex::default(),
             locating: tokio::sync::Mutex::default(),
             lookup_timeouts: AtomicU32::new(0),
+            sessionless: Session::new(),
             routes_updated: tokio::sync::Notify::new(),
             backoff_cause: tokio::sync::watch::Sender::new(None),
             node_poller: Mutex::new(NodePoller::new(Weak::clone(inner))),
@@ -418,6 +419,8 @@ pub(crate) struct Inner {
     /// The error that caused the latest backoff.
     pub(crate) backoff_cause: tokio::sync::watch::Sender<Option<Error>>,
     pub(super) node_poller: Mutex<NodePoller>,
+    /// Records the writes of handles without a session, for their transactions. It never has a token.
+    pub(super) sessionless: Session,
 }
 
 impl fmt::Debug for Inner {

@@ -298,6 +298,11 @@ impl Keyspace {
         if self.name.is_empty() { "default" } else { self.name() }
     }
 
+    /// The session that records this handle's writes for running transactions.
+    pub(crate) fn recording_session(&self) -> &Session {
+        self.options.session.as_ref().unwrap_or(&self.client.inner.sessionless)
+    }
+
     /// Validates the options and the session before a request is sent.
     pub(crate) fn check(&self) -> Result<()> {
         self.options.check()?;

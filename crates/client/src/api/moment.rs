@@ -1,5 +1,7 @@
 //! Keeps the reads of one run of a function at one moment. `MomentReply` in `latitude.proto` has the protocol.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Level, NodeId, Reason, Result};
@@ -8,6 +10,8 @@ use tokio::time::Instant;
 
 use crate::api::client::Inner;
 use crate::api::run::{Call, Served};
+use crate::model::session::Session;
+use crate::model::written_keys::WrittenKeys;
 
 /// The moment of one run. A function that only reads *requires* it. A transaction uses it only while all replies are
 /// exact, and otherwise continues with ordinary reads, which its commit checks.
@@ -18,6 +22,8 @@ pub(crate) struct Moment {
     /// Held by the read that lets a node choose the moment.
     choosing: tokio::sync::Mutex<()>,
     state: Mutex<State>,
+    /// For a transaction: the keys that its session has written since the run began.
+    written_keys: Option<Arc<Mutex<WrittenKeys>>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -32,12 +38,13 @@ struct State {
 
 impl Moment {
     pub(crate) fn required(level: Level) -> Self {
-        Self { level, is_required: true, ..Self::optional() }
+        let (choosing, state) = Default::default();
+        Self { level, is_required: true, choosing, state, written_keys: None }
     }
 
-    pub(crate) fn optional() -> Self {
-        let (choosing, state) = Default::default();
-        Self { level: Level::Strict, is_required: false, choosing, state }
+    pub(crate) fn optional(session: &Session) -> Self {
+        let written_keys = Some(session.begin_record());
+        Self { is_required: false, written_keys, ..Self::required(Level::Strict) }
     }
 
     /// The moment for the next run, if a node has requested one.
@@ -56,6 +63,14 @@ impl Moment {
     /// Continues a transaction with ordinary reads.
     pub(crate) fn abandon(&self) {
         self.state.lock().is_lost |= !self.is_required;
+    }
+
+    /// Abandons a transaction's moment before a read that includes a write of its own session. That also holds for a
+    /// key that the run has read already: only the check notices that its value is old.
+    pub(crate) fn abandon_if(&self, is_written: impl FnOnce(&WrittenKeys) -> bool) {
+        if self.written_keys.as_ref().is_some_and(|written| is_written(&written.lock())) {
+            self.abandon();
+        }
     }
 
     pub(crate) fn opaque(&self) -> Bytes {

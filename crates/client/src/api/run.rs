@@ -35,6 +35,7 @@ mod replica_choice;
 mod retry;
 mod unrouted;
 mod write_id;
+mod write_note;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub(crate) use self::budget::RetryBudget;
 pub(crate) use self::hedge::Budget;
 use self::overdue::Outstanding;
 use self::relay::Relay;
+use self::write_note::WriteNote;
 use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
@@ -172,6 +174,8 @@ struct Run<'a> {
     may_fall_back: bool,
     /// The write's id, from its first attempt on.
     ticket: Option<Ticket>,
+    /// Set by the first attempt of a write.
+    write_note: Option<WriteNote<'a>>,
     attempts: u32,
     /// Whether an attempt of a write may have taken effect.
     unknown: bool,
@@ -354,6 +358,7 @@ impl Inner {
             deadline,
             may_fall_back,
             ticket: None,
+            write_note: None,
             attempts: 0,
             unknown: false,
             last: None,

@@ -27,6 +27,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::model::written_keys::{Records, WrittenKeys};
+
 /// How long operations may keep failing on a missing dependency before the client's default session is reset.
 const UNSERVED_MAX: Duration = Duration::from_secs(30);
 
@@ -77,6 +79,7 @@ struct State {
     broken: Option<Error>,
     /// Set for a client's default session, which is reset where an explicit session would fail forever.
     renewal: Option<Renewal>,
+    records: Records,
 }
 
 /// The state for resetting a client's default session. The program did not create this session and may not
@@ -252,6 +255,15 @@ impl Session {
 
     pub(crate) fn known(&self) -> Option<Arc<Token>> {
         self.state.lock().known.clone()
+    }
+
+    /// Records the keys of the writes that end from now on, until the record is dropped.
+    pub(crate) fn begin_record(&self) -> Arc<Mutex<WrittenKeys>> {
+        self.state.lock().records.begin()
+    }
+
+    pub(crate) fn open_records(&self) -> Vec<Arc<Mutex<WrittenKeys>>> {
+        self.state.lock().records.open()
     }
 
     /// Records a read from a cache, of data that the token covers. An eventual read only advances the clock.

@@ -5,7 +5,8 @@
 //! that nothing was written.
 //!
 //! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one range
-//! at one log position, and the transaction needs no commit.
+//! at one log position, and the transaction needs no commit. The run abandons the moment when it reads a key that its
+//! session has written meanwhile.
 
 mod read;
 mod scan;
@@ -198,7 +199,8 @@ impl Keyspace {
             }
             conflicts += 1;
             // The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
-            moment = (only_reads && moment.is_none()).then(|| Arc::new(Moment::optional()));
+            moment = (only_reads && moment.is_none())
+                .then(|| Arc::new(Moment::optional(self.recording_session())));
         }
     }
 }
@@ -230,6 +232,9 @@ impl Tx {
         let addresses: Vec<_> = keys.into_iter().map(|key| Address::new(keyspace, key)).collect();
         let _reading = Reading::begin(&self.buffer)?;
         self.handle.client().check_same_cluster(keyspace.client()).await?;
+        if let Some(moment) = &self.moment {
+            moment.abandon_if(|own| addresses.iter().any(|at| own.has_key(&at.keyspace, &at.key)));
+        }
         let unread = self.buffer.lock().unread(&addresses);
         let (reader, mut states) = (self.reader(keyspace), Vec::new());
         if !unread.is_empty() && self.has_commit() {

@@ -9,7 +9,7 @@ use latitude_rpc::{FromWire, OperationClass, ToWire};
 use latitude_types::{Error, KeyspaceId, Level, NodeId, Outcome, Reason, Result};
 use tokio::time::Instant;
 
-use super::{Next, Place, Relay, Run, Served};
+use super::{Next, Place, Relay, Run, Served, WriteNote};
 use crate::api::client::IntoRead;
 use crate::api::moment::Moment;
 use crate::model::receipt::ReceiptDetail;
@@ -120,6 +120,9 @@ impl Run<'_> {
         // other.
         let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
         self.attempts += 1;
+        if self.call.write && self.write_note.is_none() {
+            self.write_note = Some(WriteNote { call: self.call, route: Arc::clone(&route) });
+        }
         if let Some(trace) = self.call.trace {
             trace.on_attempt(&link, route.default_level);
         }

@@ -63,6 +63,10 @@ impl Tx {
         let Some(scan) = scan.narrowed()? else { return Ok(Vec::new()) };
         let own = self.buffer.lock().writes_in(keyspace, &scan)?;
         self.handle.client().check_same_cluster(keyspace.client()).await?;
+        if let Some(moment) = &self.moment {
+            let keys = scan.key_span()?;
+            moment.abandon_if(|written| written.has_key_in(keyspace.full_name(), &keys));
+        }
 
         // Each buffered delete hides at most one stored row, so this many rows fill the limit.
         let limit = scan.row_limit().unwrap_or(usize::MAX);
