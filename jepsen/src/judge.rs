@@ -108,7 +108,8 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
         | Workload::Transfers
         | Workload::TxnAppend
         | Workload::TxnBank
-        | Workload::Causes => {
+        | Workload::Causes
+        | Workload::Removes => {
             return features::judge(history, workload);
         }
         Workload::Deletes | Workload::Durability => vec![

@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_checker::history::Value;
+use latitude_checker::removes::Round;
 use latitude_checker::{History, Recorder};
 use latitude_client::{Client, Keyspace, Level, ReceiptDetail};
 use tokio::task::JoinSet;
@@ -91,6 +92,8 @@ struct Shared {
     resumed_sessions: AtomicU64,
     /// Released sessions, as process and token. Other processes resume them.
     released: Mutex<Vec<(u64, String)>>,
+    /// The rounds of [`Workload::Removes`] that wait for their final read.
+    rounds: Mutex<Vec<Round>>,
 }
 
 /// Recorded load on a cluster.
@@ -149,6 +152,7 @@ impl Load {
             stop: AtomicBool::new(false),
             resumed_sessions: AtomicU64::new(0),
             released: Mutex::default(),
+            rounds: Mutex::default(),
         });
         let pause = size
             .rate

@@ -1,10 +1,12 @@
-//! The observations of the workloads for causes, expiry, locks, watches and transactions.
+//! The observations of the workloads for causes, removes, expiry, locks, watches and transactions.
 //!
 //! The micro-operations of a history have no place for a TTL, a fence or an event. So the line that completes an
 //! operation has these details in its `receipt`, and a stored history is enough to repeat the checks.
 
 use latitude_checker::history::Body;
-use latitude_checker::{History, bank, causes, expiry, locks, reading, serializable, watch};
+use latitude_checker::{
+    History, bank, causes, expiry, locks, reading, removes, serializable, watch,
+};
 use latitude_client::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -30,6 +32,7 @@ pub(crate) enum Record {
     /// A chain so far. It replaces the earlier records of that chain.
     Steps(causes::Chain),
     Reply(causes::Reply),
+    Round(removes::Round),
 }
 
 impl Record {

@@ -3,6 +3,7 @@
 mod features;
 mod one_node;
 mod planted;
+mod removes;
 mod run;
 mod slow_disk;
 mod thin_link;

@@ -33,7 +33,7 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
 }
 
 /// The main run of the fault harness: as many faults as fit into twelve minutes.
-const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 --rate 40 --watch-every 0.5 \
+const STANDARD: &str = "--workload append,counter,mixed,register,removes,set --time 720 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
     leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
 
@@ -41,8 +41,8 @@ const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 
 const WIDE: &str = "--workload mixed --ranges 64 --loopback --nodes 3 --time 180 --rate 40 --watch-every 0.5 \
     --nemesis partition,bridge,one-way,kill,pause --report target/jepsen-wide.html";
 
-/// The run in which writes overtake their causes. Only the proxy on loopback can delay one link.
-const CAUSES: &str = "--workload causes --nemesis lag --detours off --loopback --nodes 3 --time 60 \
+/// The run in which writes overtake their causes, and copies overtake removes. Only the proxy on loopback can delay one link.
+const CAUSES: &str = "--workload causes,removes --nemesis lag --detours off --loopback --nodes 3 --time 60 \
     --report target/jepsen-causes.html";
 
 /// The run in which detours must mask each fault of one link.

@@ -6,7 +6,7 @@
 //!                          └────── in memory ──────┘
 //!
 //!   consistency levels   linearizable   sequential   causal
-//!   single guarantees    sessions   causes   counter   set   durability   convergence
+//!   single guarantees    sessions   causes   counter   set   removes   durability   convergence
 //!   features             expiry   locks   watch   bank   serializable   reading
 //!   liveness             availability
 //! ```
@@ -38,8 +38,8 @@ mod problem;
 pub mod promise;
 pub mod reading;
 pub mod recorder;
+pub mod removes;
 mod report;
-#[cfg(test)]
 mod rng;
 pub mod sequential;
 pub mod serializable;

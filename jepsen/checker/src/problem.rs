@@ -1,4 +1,4 @@
-//! The negative results of the checkers for availability, causes, expiry, locks, watches, banks and transactions.
+//! The negative results of the checkers for availability, causes, removes, expiry, locks, watches, banks and transactions.
 
 /// Why a checker did not accept its records.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

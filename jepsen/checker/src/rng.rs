@@ -1,4 +1,4 @@
-//! Randomness for tests.
+//! Randomness for tests and scripted clients.
 
 /// A stream of numbers from a seed (splitmix64).
 pub(crate) struct Rng(pub(crate) u64);

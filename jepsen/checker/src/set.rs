@@ -25,6 +25,7 @@
 //!   be at any level except eventual. For a removal through the log, it must be strict or sequential.
 //!
 //! A delete of the set is a removal of every element. The check is exact if each element is added once.
+//! [`removes`](crate::removes) checks elements that are added repeatedly.
 //!
 //! Flags and siblings are also checked as sets ([`steps`]).
 

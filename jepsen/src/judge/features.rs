@@ -1,10 +1,11 @@
-//! Passes the records of a history to the checkers for causes, expiry, locks, watches, banks and transactions.
+//! Passes the records of a history to the checkers for causes, removes, expiry, locks, watches, banks and transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_checker::history::Body;
 use latitude_checker::reading::{self, Call};
+use latitude_checker::removes::{self, Nodes};
 use latitude_checker::serializable::{self, End, Transfer, Txn};
 use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, watch};
 
@@ -28,7 +29,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let (mut watchers, mut banks, mut chains) = (Vec::<watch::Watcher>::new(), vec![], vec![]);
     let (mut txns, mut transfers, mut snapshots) = (vec![], vec![], vec![]);
     let (mut steps, mut replies) = (BTreeMap::new(), vec![]);
-    let (mut calls, mut index_reads) = (vec![], vec![]);
+    let (mut calls, mut index_reads, mut rounds) = (vec![], vec![], vec![]);
     for record in records {
         match record {
             Record::Put(put) => puts.push(put),
@@ -48,6 +49,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             Record::Index(read) => index_reads.push(read),
             Record::Steps(chain) => _ = steps.insert(chain.name.clone(), chain),
             Record::Reply(reply) => replies.push(reply),
+            Record::Round(round) => rounds.push(round),
         }
     }
     let mut checks = match workload {
@@ -57,6 +59,7 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
         Workload::Causes => {
             vec![to_check("causes", causes::check(&Vec::from_iter(steps.into_values()), &replies))]
         }
+        Workload::Removes => vec![to_check("late copies", removes::check(&rounds, nodes(history)))],
         Workload::Locks => vec![to_check("one holder", locks::check(&holds))],
         Workload::Watch => vec![to_check("events", watch::check(&writes, &watchers))],
         Workload::TxnAppend => vec![to_check("serializable", check_appends(&txns))],
@@ -102,6 +105,14 @@ fn bounds(history: &History) -> expiry::Bounds {
     };
     let late = levels.iter().map(|level| (*level, CLOCK_TOLERANCE)).collect();
     expiry::Bounds { early: CLOCK_TOLERANCE, late }
+}
+
+/// The nodes are steady if every fault has hit only their links.
+fn nodes(history: &History) -> Nodes {
+    let of_links = Fault::ALL.into_iter().filter(|of| of.is_partition() || *of == Fault::Lag);
+    let of_links: Vec<String> = of_links.map(Fault::name).collect();
+    let mut faults = history.events().iter().filter(|of| matches!(of.body, Body::Nemesis { .. }));
+    if faults.all(|fault| of_links.contains(&fault.f)) { Nodes::Steady } else { Nodes::Changing }
 }
 
 fn to_check<T>(name: &'static str, checked: Result<T, Problem>) -> Check {

@@ -1,9 +1,10 @@
-//! Starts and ends the workloads for causes, expiry, locks, watches and transactions. Their clients use only the SDK.
+//! Starts and ends the workloads for causes, removes, expiry, locks, watches and transactions. Each has its own clients.
 
 mod actor;
 mod causes;
 mod expiry;
 mod locks;
+mod removes;
 mod transactions;
 mod transfers;
 mod watch;
@@ -34,6 +35,7 @@ impl Load {
         for actor in (0..clients).map(actor) {
             match workload {
                 Workload::Causes => self.processes.spawn(causes::run_chains(actor)),
+                Workload::Removes => self.processes.spawn(removes::play_rounds(actor)),
                 Workload::Expiry => self.processes.spawn(expiry::put_and_read(actor)),
                 Workload::Locks => self.processes.spawn(locks::compete(actor)),
                 Workload::Watch => self.processes.spawn(watch::write(actor)),
@@ -68,6 +70,9 @@ impl Load {
         let mut actor = Actor::new(&self.shared, 0, Duration::ZERO);
         if workload.spans_ranges() {
             return Box::pin(transactions::read_back(actor, time_limit)).await;
+        }
+        if workload == Workload::Removes {
+            return Box::pin(removes::read_back(actor, time_limit)).await;
         }
         let keyspace = actor.at(Level::Strict);
         let expired = async || lasting_content(&keyspace).await;

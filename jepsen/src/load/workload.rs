@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 use latitude_checker::causes::Shape;
 use latitude_checker::history::{MicroOp, Value};
+use latitude_checker::removes;
 use latitude_client::{Level, wire};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -55,6 +56,8 @@ pub enum Workload {
     TxnBank,
     /// Write chains of dependent steps from changing regions, and read them on every causal path
     Causes,
+    /// Add and remove the same few elements again and again, and send late copies of these requests to any node
+    Removes,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
@@ -104,6 +107,7 @@ impl Workload {
             Self::TxnAppend => "txn-append",
             Self::TxnBank => "txn-bank",
             Self::Causes => "causes",
+            Self::Removes => "removes",
         }
     }
 
@@ -125,7 +129,7 @@ impl Workload {
             | Self::Mixed
             | Self::Causal => wire::ValueType::Register,
             Self::Counter | Self::Bounded | Self::TxnBank => wire::ValueType::Counter,
-            Self::Set => wire::ValueType::Set,
+            Self::Set | Self::Removes => wire::ValueType::Set,
             Self::Map => wire::ValueType::Map,
             Self::Flag => wire::ValueType::Flag,
             Self::Siblings => wire::ValueType::Siblings,
@@ -136,6 +140,7 @@ impl Workload {
     pub fn keyspaces(self) -> Vec<(&'static str, wire::ValueType)> {
         match self {
             Self::Causes => Shape::ALL.map(keyspace_of).into(),
+            Self::Removes => removes::Shape::ALL.map(keyspace_of_round).into(),
             _ => vec![(self.name(), self.value_type())],
         }
     }
@@ -155,8 +160,15 @@ impl Workload {
 
     /// Whether it has its own clients, because single reads and writes cannot express its operations.
     pub fn is_feature(self) -> bool {
-        matches!(self, Self::Expiry | Self::Locks | Self::Watch | Self::Transfers | Self::Causes)
-            || self.spans_ranges()
+        matches!(
+            self,
+            Self::Expiry
+                | Self::Locks
+                | Self::Watch
+                | Self::Transfers
+                | Self::Causes
+                | Self::Removes
+        ) || self.spans_ranges()
     }
 
     /// Whether it runs transactions over several ranges.
@@ -169,6 +181,7 @@ impl Workload {
         match self {
             _ if self.is_log() => &[Level::Strict, Level::Sequential],
             Self::Causal => &[Level::Causal],
+            Self::Removes => &[Level::Causal, Level::Eventual],
             Self::Causes => &[Level::Strict, Level::Sequential, Level::Causal],
             _ => &[Level::Strict, Level::Sequential, Level::Causal, Level::Eventual],
         }
@@ -247,7 +260,8 @@ impl Workload {
                 | Self::Transfers
                 | Self::TxnAppend
                 | Self::TxnBank
-                | Self::Causes,
+                | Self::Causes
+                | Self::Removes,
                 ..,
             ) => MicroOp::Read { key: key(), value: Value::Absent },
             (Self::Bank, _, Value::Integer(from)) => MicroOp::CompareAndSet {
@@ -316,6 +330,15 @@ pub(super) fn keyspace_of(shape: Shape) -> (&'static str, wire::ValueType) {
         Shape::Set => ("causes-set", wire::ValueType::Set),
         Shape::Map => ("causes-map", wire::ValueType::Map),
         Shape::Counter => ("causes-counter", wire::ValueType::Counter),
+    }
+}
+
+/// The keyspace in which [`Workload::Removes`] has the rounds of a shape.
+pub(super) fn keyspace_of_round(shape: removes::Shape) -> (&'static str, wire::ValueType) {
+    match shape {
+        removes::Shape::Set => (Workload::Removes.name(), wire::ValueType::Set),
+        removes::Shape::Map => ("removes-map", wire::ValueType::Map),
+        removes::Shape::Flag => ("removes-flag", wire::ValueType::Flag),
     }
 }
 

@@ -670,7 +670,8 @@ impl Cluster {
         self.await_client(&pending, within)
     }
 
-    fn await_client<T>(&mut self, pending: &Pending<T>, within: Duration) -> Result<T> {
+    /// Runs the cluster until a started client has finished.
+    pub fn await_client<T>(&mut self, pending: &Pending<T>, within: Duration) -> Result<T> {
         let deadline = self.now() + within + Duration::from_secs(5);
         while self.now() < deadline {
             self.step()?;

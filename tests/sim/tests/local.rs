@@ -11,6 +11,7 @@ mod held_back;
 mod helpers;
 mod joined_retries;
 mod laggards;
+mod late_copies;
 mod late_removes;
 mod latency;
 mod limits;
