@@ -26,6 +26,7 @@ mod checkpoint;
 mod copies;
 mod delivery;
 mod dependencies;
+mod first_replicas;
 mod flow_control;
 mod folding;
 mod freshness;
@@ -38,6 +39,7 @@ mod newcomers;
 mod overlays;
 mod ownership;
 mod ranges;
+mod readmissions;
 mod receiving;
 mod recent;
 mod retention;
@@ -146,6 +148,8 @@ struct State {
     /// Ranges whose replicas have not joined the streams yet. They join when this node becomes an origin or
     /// the leader.
     passive: BTreeSet<RangeId>,
+    /// The [`first_replicas`] that serve no causal request and no local write yet.
+    unready: BTreeSet<RangeId>,
     /// Whether the cluster's feature level lets this node follow [`newcomers`].
     follows_newcomers: bool,
     /// Origins that were removed from a range. Their stored deltas can be deleted.
@@ -237,6 +241,7 @@ impl Streams {
             splits: 0,
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
+            unready: BTreeSet::new(),
             follows_newcomers: false,
             removed: BTreeSet::new(),
             undeleted: BTreeSet::new(),

@@ -302,6 +302,18 @@ mod tests {
     }
 
     #[test]
+    fn a_range_that_is_passed_blocks_only_its_own_reads() {
+        let (mut visible, old, new) = (Visible::default(), RangeId(1), RangeId(2));
+        let mut watermarks = watermarks(&[(1, Y, 100), (2, Y, 50)]);
+        watermarks.let_pass(new, Y, Timestamp(80));
+        visible.advance(HERE, &watermarks, |_| true);
+        assert_eq!(visible.of(Y), Timestamp(80));
+        let seen = deps(&[(Y, 80)]).seen;
+        let is_readable = |range| visible.unreadable(HERE, range, &seen, &watermarks).is_none();
+        assert_eq!([None, Some(old), Some(new)].map(is_readable), [true, true, false]);
+    }
+
+    #[test]
     fn a_folded_delta_stops_waiting() {
         let mut visible = Visible::default();
         visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X, 10)]));

@@ -2,6 +2,7 @@
 
 mod column;
 mod newcomers;
+mod readmissions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,8 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 pub struct Watermarks {
     /// No column is empty.
     origins: BTreeMap<NodeId, Column>,
+    /// The readmissions that this node has confirmed and not applied, each with its clock at that time.
+    expected: BTreeMap<(NodeId, RangeId), Timestamp>,
 }
 
 /// `above` ≤ `streamed` ≤ `up_to`.
@@ -47,6 +50,8 @@ struct Watermark {
     standing: Standing,
     /// Dependencies up to here need nothing from the stream in this range. Above W only for a newcomer.
     waived: Timestamp,
+    /// V may pass this range up to here. Unlike a waiver, that meets no dependency by itself.
+    passed: Timestamp,
 }
 
 /// The role of a stream's node in a range, according to the base.
@@ -77,6 +82,17 @@ impl Watermarks {
     pub fn seal(&mut self, range: RangeId, origin: NodeId, sealed: bool) {
         let standing = if sealed { Standing::Sealed } else { Standing::Unsealed };
         self.change(range, origin, |watermark| watermark.standing = standing);
+    }
+
+    /// Lets V pass a range up to `up_to`, as it did before a restart because the range opened late. Reads in the range
+    /// still wait for W.
+    pub fn let_pass(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
+        self.change(range, origin, |watermark| watermark.passed = up_to);
+    }
+
+    /// Whether W is below the time of [`Watermarks::let_pass`].
+    pub fn is_passed(&self, range: RangeId, origin: NodeId) -> bool {
+        self.watermark(range, origin).is_some_and(|watermark| watermark.up_to < watermark.passed)
     }
 
     /// Records that the store may lack an origin's deltas in a range up to `up_to`, because they were folded
@@ -158,6 +174,7 @@ impl Watermarks {
             }
             !column.all().is_empty()
         });
+        self.expected.retain(|(origin, of), _| *of != range || is_origin(*origin));
     }
 
     /// Drops the watermarks of a range that has left this node.
@@ -204,7 +221,7 @@ impl Watermarks {
         watermarks.iter().map(|(range, watermark)| (*range, watermark.up_to))
     }
 
-    /// The origins that are unsealed or newcomers in at least one range here.
+    /// The origins that are unsealed, newcomers or about to be readmitted in at least one range here.
     pub fn unsealed(&self) -> BTreeSet<NodeId> {
         let is_unsealed = |column: &Column| {
             column.all().iter().any(|(_, watermark)| watermark.standing != Standing::Sealed)
@@ -213,6 +230,7 @@ impl Watermarks {
             .iter()
             .filter(|(_, column)| is_unsealed(column))
             .map(|(origin, _)| *origin)
+            .chain(self.expected.keys().map(|(origin, _)| *origin))
             .collect()
     }
 
@@ -245,12 +263,13 @@ fn among(ranges: &BTreeSet<RangeId>) -> impl FnMut(RangeId) -> bool {
 
 impl Watermark {
     fn new(up_to: Timestamp, standing: Standing) -> Self {
-        Self { above: up_to, streamed: up_to, up_to, standing, waived: Timestamp::ZERO }
+        let (waived, passed) = (Timestamp::ZERO, Timestamp::ZERO);
+        Self { above: up_to, streamed: up_to, up_to, standing, waived, passed }
     }
 
     /// The highest V that this range allows.
     fn limit(&self) -> Timestamp {
-        self.up_to.max(self.waived)
+        self.up_to.max(self.waived).max(self.passed)
     }
 
     fn advance(&mut self, from: Timestamp, to: Timestamp) -> bool {

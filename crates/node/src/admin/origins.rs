@@ -3,17 +3,21 @@
 //! A seal takes two log entries, with the origin's confirmation between them (`streams/seal.rs`). This module
 //! proposes the first entry and waits. The remaining steps run automatically under any leader, even after the
 //! command has timed out.
+//!
+//! A readmission takes one entry, which the reachable members confirm first (`streams/readmissions.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use latitude_range::{Body, Origin, OriginState};
-use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, Timestamp};
+use latitude_rpc::pb::{peer as pb, v1};
+use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, ReplicaId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::forward::{admin_client, at_leader, forwarded};
 use crate::cluster::Cluster;
+use crate::control::members;
 use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
@@ -24,6 +28,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const FORWARD_MARGIN: Duration = Duration::from_millis(500);
 /// The pause between retries, and between checks that this node still leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A readmission waits this long for a member that is live but does not confirm it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The origins of the ranges that have replicas here.
 pub(crate) async fn list(
@@ -139,7 +145,11 @@ async fn set_as_leader(
         let change = match (origin.state, wanted) {
             (state, wanted) if state == wanted => return Ok(status(kv, handle, &origin)),
             (OriginState::Active, _) => Some(Body::Seal(origin.admission())),
-            (OriginState::Sealed, _) => Some(Body::AdmitAgain(origin.admission())),
+            (OriginState::Sealed, _) => {
+                let confirmed = confirm_readmission(kv, handle, node, deadline).await;
+                confirmed.map_err(|error| unknown_if(proposed, error))?;
+                Some(Body::AdmitAgain(origin.admission()))
+            }
             // All of the origin's writes must be folded first.
             (OriginState::Sealing, _) => None,
             (OriginState::Lost, _) => {
@@ -160,6 +170,52 @@ async fn set_as_leader(
             return Err(pending(kv, handle, &origin));
         }
         drop(timeout(POLL_INTERVAL, origins.changed()).await);
+    }
+}
+
+/// Tells the members that `node` is about to be readmitted, and advances the clock above their confirmations. The entry
+/// then blocks no session at these members. It is safe without a confirmation, so the others are skipped.
+async fn confirm_readmission(
+    kv: &Kv,
+    handle: &Replica,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<(), Error> {
+    // The entry needs the other half of the time.
+    let limit = CONFIRM_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+    let members = handle.group.configuration().borrow().members();
+    let others = members.into_iter().filter(|member| member.node != node);
+    let asked: Vec<_> =
+        others.map(|member| timeout(limit, confirmation(kv, handle.id(), member, node))).collect();
+    let clocks = join_all(asked).await.into_iter().flatten().flatten();
+    kv.host.clock.merge(clocks.max().unwrap_or_default()).await
+}
+
+/// Returns the clock with which a member confirms the readmission of `node`, or `None` once the member is not live.
+async fn confirmation(
+    kv: &Kv,
+    range: RangeId,
+    member: ReplicaId,
+    node: NodeId,
+) -> Option<Timestamp> {
+    let unreachable = async {
+        while kv.cluster.is_live(member.node) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let answered = async {
+        loop {
+            let question = pb::MemberQuestion { readmitted: node.0 };
+            match members::request_status(kv, range, member, question).await {
+                Ok(answer) => return Timestamp(answer.clock),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = unreachable => None,
+        clock = answered => Some(clock),
     }
 }
 

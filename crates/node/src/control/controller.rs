@@ -23,7 +23,7 @@ use futures::stream::FuturesUnordered;
 use latitude_consensus::{Configuration, LeaderToken, Origins};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_placement::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
-use latitude_rpc::pb::peer::MemberAnswer;
+use latitude_rpc::pb::peer::{MemberAnswer, MemberQuestion};
 use latitude_types::{CommitTimestamp, Generation, RangeId, ReplicaId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -318,14 +318,9 @@ impl ChangeState {
         let range = handle.id();
         let poll = |replica: ReplicaId| {
             let kv = Arc::clone(kv);
-            let request = async move {
-                if replica.node == kv.cluster.node().unwrap_or_default() {
-                    return members::status(&kv, range, replica.generation).await;
-                }
-                let answer = kv.cluster.peers.member_status(replica, range).await;
-                answer.map_err(|error| error.0)
-            };
             let answered = async move {
+                let request =
+                    members::request_status(&kv, range, replica, MemberQuestion::default());
                 match timeout(STATUS_TIMEOUT, request).await {
                     Ok(Ok(answer)) => Outcome::Status(answer),
                     Ok(Err(why)) => Outcome::Failed(why),

@@ -107,6 +107,11 @@ impl Checkpoint {
         Some(self.peers.as_ref()?.difference(&self.gone).copied())
     }
 
+    /// Returns the timestamp up to which a token may omit an origin's stream.
+    pub(super) fn implied(&self, origin: NodeId) -> Timestamp {
+        self.persisted.of(origin).max(self.stable.of(origin))
+    }
+
     /// Records that a delta has arrived, so that the next checkpoint covers it.
     pub(super) fn on_delta(&mut self, range: RangeId, origin: NodeId, origin_ts: Timestamp) {
         let received = self.received.entry(origin).or_default();
@@ -184,6 +189,8 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             }
         }
         streams.update_applied_by_all(&directory);
+        streams.release_ready_replicas();
+        streams.end_abandoned_readmissions(&replicas);
     }
 }
 

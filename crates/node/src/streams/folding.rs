@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use latitude_consensus::{LeaderToken, LogPosition};
+use latitude_consensus::LeaderToken;
 use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::InjectedBug;
 use latitude_range::{
@@ -98,7 +98,7 @@ enum Reach {
 
 enum Outcome {
     Fold { range: RangeId, bytes: usize, took: Duration, result: Result<Reach, Error> },
-    Origins(RangeId, Result<LogPosition, Error>),
+    Origins(RangeId, Result<(), Error>),
 }
 
 impl Streams {
@@ -286,25 +286,30 @@ impl FoldState {
         }
         let may_propose = self.failed.is_none();
         let mut need = OriginTimestamps::default();
-        let mut change = missing_origin(handle, &origins)
-            .map(Body::Admit)
-            .or_else(|| missing_level(cluster, handle).map(Body::RaiseLevel));
-        self.has_origin_work = change.is_some();
+        // The first replicas are admitted in one round, because each of them waits for all admissions.
+        let mut changes: Vec<_> =
+            missing_origins(handle, &origins).into_iter().map(Body::Admit).collect();
+        if changes.is_empty() {
+            changes.extend(missing_level(cluster, handle).map(Body::RaiseLevel));
+        }
+        self.has_origin_work = !changes.is_empty();
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
             // A sealing origin reports through its stream where it stopped.
             let of = origin.admission();
             self.has_origin_work = true;
             handle.group.wake();
             match streams.stopped_at(range, of) {
-                Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
+                Some(at) if at <= origin.folded => changes = vec![Body::Sealed(of, at)],
                 Some(at) => need.advance(origin.node, at),
                 None => {}
             }
         }
-        if let Some(change) = change.filter(|_| may_propose && !self.changing) {
+        if !changes.is_empty() && may_propose && !self.changing {
             self.changing = true;
-            let changed = handle.proposer.propose_entry(change);
-            pending.push(async move { Outcome::Origins(range, changed.await) }.boxed());
+            let proposed: Vec<_> =
+                changes.into_iter().map(|change| handle.proposer.propose_entry(change)).collect();
+            let changed = try_join_all(proposed);
+            pending.push(async move { Outcome::Origins(range, changed.await.map(drop)) }.boxed());
         }
         self.requests.retain(|need| !need.queued.is_closed());
         self.requests.iter().for_each(|wanted| need.join(&wanted.origin_timestamps));
@@ -385,17 +390,17 @@ fn missing_level(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     is_missing.then_some(LOSING_FOLDS_LEVEL)
 }
 
-/// Returns one of the range's first replicas that is not an origin yet. The controller admits later replicas,
-/// once every member counts them.
-fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
+/// Returns the range's first replicas that are not origins yet. The controller admits later replicas, once
+/// every member counts them.
+fn missing_origins(handle: &Replica, origins: &[Origin]) -> Vec<NodeId> {
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     if !handle.has_streams() || configuration.at() > 0 {
-        return None;
+        return Vec::new();
     }
     let members = configuration.members();
     let replicas = handle.record.held().filter(|replica| members.contains(replica));
-    let mut nodes = replicas.map(|replica| replica.node);
-    nodes.find(|node| !origins.iter().any(|origin| origin.node == *node))
+    let nodes = replicas.map(|replica| replica.node);
+    nodes.filter(|node| !origins.iter().any(|origin| origin.node == *node)).collect()
 }
 
 impl Streams {

@@ -159,6 +159,7 @@ impl Streams {
         state.flow_control.forget(range);
         state.locks.remove(&range);
         state.passive.remove(&range);
+        state.unready.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
         state.release(range);
         state.folded.remove(&range);
@@ -226,6 +227,7 @@ impl Streams {
                 Some(_) => {}
             }
             watermarks.folded(range, origin.node, origin.folded);
+            watermarks.admitted(range, origin.node, origin.admitted.time);
             visible.folded(range, origin.node, origin.folded);
             watermarks.seal(range, origin.node, origin.state == OriginState::Sealed);
             if origin.node == self.inner.node && origin.state == OriginState::Sealing {

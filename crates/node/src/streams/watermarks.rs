@@ -10,7 +10,7 @@ pub struct LocalWatermarks {
     /// D: the node's own writes are durable up to this timestamp.
     pub durable: Timestamp,
     /// W: an origin's deltas in a range are stored up to this timestamp. Sorted by range and origin. It omits
-    /// members that are not admitted yet.
+    /// members that are not admitted yet, and streams in which a restart has left a new replica below V.
     pub held: Vec<(RangeId, NodeId, Timestamp)>,
     /// V: an origin's deltas are visible to causal reads up to this timestamp. Sorted by origin.
     pub visible: Vec<(NodeId, Timestamp)>,
@@ -25,8 +25,11 @@ impl Streams {
             state.watermarks.of_range(range).map(move |(origin, mark)| (range, origin, mark))
         };
         let held = state.overlays.keys().flat_map(of);
-        let held =
-            held.filter(|(range, node, _)| !state.watermarks.is_newcomer(*range, *node)).collect();
+        let limits_visible = |(range, node, _): &(RangeId, NodeId, Timestamp)| {
+            !state.watermarks.is_newcomer(*range, *node)
+                && !state.watermarks.is_passed(*range, *node)
+        };
+        let held = held.filter(limits_visible).collect();
         let origins = state.watermarks.origins().into_iter();
         let visible = origins.map(|origin| (origin, state.visible.of(origin))).collect();
         LocalWatermarks { durable: state.frontier.durable(), held, visible }

@@ -55,6 +55,9 @@ impl Watermarks {
     /// for the ranges in which the origin is sealed.
     pub(crate) fn waives(&self, origin: NodeId, up_to: Timestamp) -> bool {
         let mut watermarks = self.origins.get(&origin).into_iter().flat_map(|column| column.all());
+        if self.may_be_readmitted_below(origin, up_to) {
+            return false;
+        }
         watermarks.all(|(_, watermark)| {
             watermark.standing == Standing::Sealed || up_to <= watermark.waived
         })

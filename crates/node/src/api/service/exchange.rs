@@ -235,7 +235,7 @@ impl Peer {
             MessageKind::Pull => self.pull(call, body),
             MessageKind::Nudge => self.nudge(call, body),
             MessageKind::Audit => self.audit(call, body),
-            MessageKind::Member => self.member(call),
+            MessageKind::Member => self.member(call, body),
             MessageKind::Load => self.load(call, body),
             MessageKind::Tokens => self.tokens(call, body),
             MessageKind::Health => self.health(call, body),
@@ -382,10 +382,11 @@ impl Peer {
         }))
     }
 
-    fn member(&self, call: Call) -> Reply {
+    fn member(&self, call: Call, body: Bytes) -> Reply {
+        let question = pb::MemberQuestion::decode(body).unwrap_or_default();
         let kv = Arc::clone(&self.control.kv);
         Reply::Later(Box::pin(async move {
-            call.outcome(members::status(&kv, call.range, call.generation).await)
+            call.outcome(members::status(&kv, call.range, call.generation, question).await)
         }))
     }
 

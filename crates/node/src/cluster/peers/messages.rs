@@ -139,10 +139,10 @@ impl Peers {
         &self,
         replica: ReplicaId,
         range: RangeId,
+        question: pb::MemberQuestion,
     ) -> Result<pb::MemberAnswer, TransportError> {
-        let reply =
-            self.queue(pb::MessageKind::Member, replica, range, Class::Heartbeat, Bytes::new());
-        let body = reply.await?;
+        let (kind, body) = (pb::MessageKind::Member, question.encode_to_vec().into());
+        let body = self.queue(kind, replica, range, Class::Heartbeat, body).await?;
         pb::MemberAnswer::decode(body)
             .map_err(|error| TransportError(format!("{}: {error}", replica.node)))
     }
