@@ -2,6 +2,7 @@
 //! region is cut off, and each write is folded into the log once. Also tests sessions across all levels.
 
 mod clocks;
+mod cuts_after_admissions;
 mod fairness;
 mod flow_control;
 mod folds;

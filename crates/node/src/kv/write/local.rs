@@ -343,6 +343,11 @@ impl Serving<'_> {
                 {
                     // The streams assign origin timestamps, so they must know of the admission too.
                     self.kv.sync_origins(self.handle);
+                    let (streams, replicas) = (&self.kv.streams, &self.kv.replicas);
+                    if !streams.is_ready(self.handle.id()) {
+                        let ready = streams.wait_until_ready(replicas, self.handle, deadline);
+                        Box::pin(ready).await.map_err(|why| no_origin(&why))?;
+                    }
                     return Ok(origin);
                 }
                 Some(origin) => {
