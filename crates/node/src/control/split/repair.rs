@@ -102,7 +102,8 @@ async fn repair(kv: &Kv, handle: &Replica, missing: Missing) -> Result<(), Strin
         }
         Missing::Replica(member) => member,
     };
-    let answer = timeout(STATUS_TIMEOUT, kv.cluster.peers.member_status(member, handle.id())).await;
+    let status = kv.cluster.peers.member_status(member, handle.id(), Default::default());
+    let answer = timeout(STATUS_TIMEOUT, status).await;
     if answer.map_err(|error| error.to_string())?.map_err(|error| error.0)?.exists {
         return Ok(());
     }
