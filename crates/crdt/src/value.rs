@@ -6,18 +6,18 @@ use latitude_types::{OperationId, OperationKind, WriteTime};
 
 use crate::{Content, Element, Ids, MergeError, Op, State, Transient, ValueType, Write};
 
-/// The number of an element's (or flag's) newest ids that an add leaves live.
+/// The number of an element's (or flag's) newest ids that an add leaves live, besides its own.
 ///
 /// Removing all of them would lose adds. Example: *b* and *c* add the same element. *b* is retried at a node
 /// that sees *c*, and so removes it. A client that knows only the first copy of *b* removes *b*. No remover
-/// knew of *c*, and the element is gone. If the add leaves some ids live, an add is lost only if the remover
-/// knew all of these but not the older one. The cost is a few ids for an element that is added repeatedly.
+/// knew of *c*, and the element is gone. With this limit, an add is lost only if 8 adds of its element are
+/// younger, and removes that have not seen it take them all (docs/spec.md, 1.4).
 ///
-/// In 1,000,000 random histories with many retries (`tests/histories`), about 4,000 lose an add if this is 0,
-/// ten if it is 3, one if it is 5, and none if it is 7.
+/// No limit prevents every loss. In a cut, each id that an origin leaves live may have a copy on the other
+/// side, where a remove takes exactly these ids. So an exact rule keeps an id for each writer until the cut ends.
 pub const LIVE_IDS_KEPT: usize = 7;
 
-/// The same for a field of a map. Smaller, because each id keeps its value: 2 of the 1,000,000 histories lose a put.
+/// The same for a field of a map. Smaller, because each id keeps its value.
 pub const LIVE_IDS_KEPT_PER_FIELD: usize = 3;
 
 /// A key's value as a reader gets it.
@@ -164,8 +164,10 @@ impl State {
             if id.kind != OperationKind::Local {
                 return Vec::new();
             }
+            // A retry may see its own first copy, which must not push another id over the limit.
             let same = self.content.copies_of(name).iter();
-            let mut seen: Vec<_> = same.map(|element| (element.time(), element.id)).collect();
+            let others = same.filter(|element| element.id.part(0) != id.part(0));
+            let mut seen: Vec<_> = others.map(|element| (element.time(), element.id)).collect();
             seen.sort();
             seen.truncate(seen.len().saturating_sub(kept));
             let time = WriteTime::of_local_write(id);

@@ -4,3 +4,5 @@ mod histories;
 mod laws;
 mod layout;
 mod log_writes;
+mod lost_adds;
+mod small_histories;

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Op, State, ValueType};
+use latitude_crdt::{Content, Element, Op, State, ValueType};
 use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 
-use crate::histories::world::{Delta, Entry, Remover, Violation, World, name_if_adding};
+use crate::histories::world::{Delta, Entry, Violation, World, name_if_adding, removes};
 
 /// A write to the key. Events are ordered: first the log, then the unfolded deltas.
 enum Event<'a> {
@@ -38,23 +38,44 @@ pub(crate) fn check_final_state(world: &World) -> Result<(), Violation> {
             "the final state differs from the oracle: {visible:?}"
         )));
     }
-    let lost = events.iter().any(|event| is_lost(event, &visible, &world.removers));
-    if lost { Err(Violation::LostAdd) } else { Ok(()) }
+    let mut result = Ok(());
+    for lost in events.iter().filter(|event| is_lost(world, event, &visible)) {
+        if !may_be_lost(world, lost, &events) {
+            return Err(Violation::Rules(format!("the add {:?} is lost", lost.id())));
+        }
+        result = Err(Violation::LostAdd);
+    }
+    result
 }
 
 /// Whether an element or a field is missing although no write that removed it knew of this add. Another add
-/// that replaced this one may have kept it.
-fn is_lost(added: &Event<'_>, visible: &State, removers: &[Remover]) -> bool {
+/// that replaced this one may have kept it, but a field must not show an older value.
+fn is_lost(world: &World, added: &Event<'_>, visible: &State) -> bool {
     let Some(name) = name_if_adding(added.op()) else { return false };
-    let removes = |op: &Op| match op {
-        Op::SetRemove { element } => *element == name,
-        Op::MapRemove { field } => *field == name,
-        Op::Delete | Op::Disable => true,
-        _ => false,
+    let keeps = |element: &Element| {
+        element.name == name
+            && (world.value_type != ValueType::Map || element.time() >= added.time())
     };
-    let removed =
-        removers.iter().any(|remover| removes(&remover.op) && remover.known.contains(&added.id()));
-    !removed && !visible.elements().iter().any(|element| element.name == name)
+    !is_seen_by_a_remove(world, added.id(), &name) && !visible.elements().iter().any(keeps)
+}
+
+/// The contract (docs/spec.md, 1.4): an add is lost only if its element has 8 younger adds, or its field 4, and
+/// removes have seen that many of the youngest.
+fn may_be_lost(world: &World, added: &Event<'_>, events: &[Event<'_>]) -> bool {
+    let Some(name) = name_if_adding(added.op()) else { return false };
+    let limit = if world.value_type == ValueType::Map { 4 } else { 8 };
+    let younger: BTreeMap<WriteTime, OperationId> = events
+        .iter()
+        .filter(|other| other.time() > added.time())
+        .filter(|other| name_if_adding(other.op()).as_ref() == Some(&name))
+        .map(|other| (other.time(), other.id()))
+        .collect();
+    let mut youngest = younger.values().rev().take(limit);
+    younger.len() >= limit && youngest.all(|id| is_seen_by_a_remove(world, *id, &name))
+}
+
+fn is_seen_by_a_remove(world: &World, id: OperationId, name: &Bytes) -> bool {
+    world.removers.iter().any(|remover| removes(&remover.op, name) && remover.known.contains(&id))
 }
 
 fn events(world: &World) -> Vec<Event<'_>> {

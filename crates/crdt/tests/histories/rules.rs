@@ -31,6 +31,12 @@ pub(crate) enum Rules {
     DropDeletedEarly,
     /// An add removes every id of the element that its node sees.
     RemoveAllSeen,
+    /// A remove lists younger elements, whatever its origin knows (pitfall B21).
+    ListAllSeen,
+    /// A remove uses the watermarks although its origin knows a copy.
+    TrustKnownCopy,
+    /// A write does not repeat the removals of other origins (pitfall B20).
+    RepeatNothing,
 }
 
 /// The key's state after a prefix of the log.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use latitude_crdt::{IdStatus, Op, State, Transient, ValueType, Write};
 use latitude_types::{ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp};
 
-use crate::histories::oracle;
 use crate::histories::rules::{Base, Rules};
+use crate::histories::{oracle, origin};
 
 pub(crate) const NODES: usize = 3;
 
@@ -37,8 +37,17 @@ pub(crate) enum Step {
 pub(crate) enum Violation {
     /// A law is broken.
     Rules(String),
-    /// An add is missing although no remover knew of it.
+    /// An add is missing although no remover knew of it, in the one case that the contract allows.
     LostAdd,
+}
+
+/// A local write as its client created it.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) id: OperationId,
+    pub(crate) op: Op,
+    /// The siblings that the client has read. They are the same in every copy.
+    pub(crate) context: Vec<OperationId>,
 }
 
 /// A local write as accepted by one origin.
@@ -88,7 +97,7 @@ pub(crate) struct Node {
 }
 
 pub(crate) struct World {
-    rules: Rules,
+    pub(crate) rules: Rules,
     pub(crate) value_type: ValueType,
     now_ms: u64,
     sequence: u64,
@@ -96,7 +105,7 @@ pub(crate) struct World {
     pub(crate) streams: [Vec<Delta>; NODES],
     pub(crate) log: Vec<Entry>,
     /// Local operations as their clients created them, for retries.
-    made: Vec<(OperationId, Op, Option<Vec<OperationId>>)>,
+    pub(crate) made: Vec<Request>,
     pub(crate) removers: Vec<Remover>,
 }
 
@@ -143,8 +152,10 @@ impl World {
 
     fn step(&mut self, step: &Step) -> Result<(), Violation> {
         match *step {
-            Step::Local { at, choice, name, age } => self.local(at.into(), choice, name, age),
-            Step::Retry { which, at } => self.retry(which.into(), at.into()),
+            Step::Local { at, choice, name, age } => {
+                return self.local(at.into(), choice, name, age);
+            }
+            Step::Retry { which, at } => return self.retry(which.into(), at.into()),
             Step::Sync { from, to, streams } => self.sync(from.into(), to.into(), streams.into()),
             Step::Apply { at, behind } => {
                 self.apply(at.into(), self.log.len().saturating_sub(behind.into()));
@@ -179,55 +190,42 @@ impl World {
         }
     }
 
-    fn local(&mut self, at: usize, choice: u8, name: u8, age: u8) {
+    fn local(&mut self, at: usize, choice: u8, name: u8, age: u8) -> Result<(), Violation> {
         let id = self.id(OperationKind::Local, age);
         let op = self.op(OperationKind::Local, choice, name);
-        // The client's context of siblings is the same in every copy.
-        let context = match (&op, self.value_type) {
-            (Op::Put { .. }, ValueType::Siblings) if choice.is_multiple_of(3) => Some(Vec::new()),
-            (Op::Put { .. }, ValueType::Siblings) => {
-                let view = self.view(at, 0);
-                Some(view.elements().iter().map(|element| element.id).collect())
-            }
-            _ => None,
+        let context = match self.value_type == ValueType::Siblings && !choice.is_multiple_of(3) {
+            true => self.view(at, 0).elements().iter().map(|element| element.id).collect(),
+            false => Vec::new(),
         };
-        self.made.push((id, op.clone(), context.clone()));
-        self.accept(at, id, op, context);
+        let request = Request { id, op, context };
+        self.made.push(request.clone());
+        self.accept(at, request, false)
     }
 
-    fn retry(&mut self, which: usize, at: usize) {
-        let Some(nth) = self.made.len().checked_sub(1 + which % 4) else { return };
-        let (id, op, context) = self.made[nth].clone();
-        if Timestamp::from_ms(self.now_ms + 1) > id.expires_at() {
-            return;
+    fn retry(&mut self, which: usize, at: usize) -> Result<(), Violation> {
+        let Some(nth) = self.made.len().checked_sub(1 + which % 4) else { return Ok(()) };
+        let request = self.made[nth].clone();
+        let in_base = self.nodes[at].base.ids.get(&request.id) == Some(&IdStatus::TookEffect);
+        if in_base || Timestamp::from_ms(self.now_ms + 1) > request.id.expires_at() {
+            return Ok(());
         }
-        // A node that knows the id returns the earlier result and accepts nothing.
-        let node = &self.nodes[at];
-        let in_overlay = |(origin, stream): (usize, &Vec<Delta>)| {
-            stream.iter().any(|delta| delta.id == id && delta.origin_ts <= node.held[origin])
-        };
-        let known = node.base.ids.get(&id) == Some(&IdStatus::TookEffect);
-        if known || self.streams.iter().enumerate().any(in_overlay) {
-            return;
+        // A node that knows the id returns the earlier result, unless a fold hides that copy from its streams.
+        let is_known = self.known_at(at).any(|id| id == request.id);
+        let races_with_fold = which >= 128;
+        if is_known && !races_with_fold {
+            return Ok(());
         }
-        self.accept(at, id, op, context);
+        self.accept(at, request, is_known)
     }
 
-    fn ids_removed_by(&self, at: usize, id: &OperationId, op: &Op) -> Vec<OperationId> {
-        let view = self.view(at, 0);
-        let removed_ids = view.ids_removed_by(id, op);
-        let adding = name_if_adding(op).filter(|_| self.rules == Rules::RemoveAllSeen);
-        let replaced =
-            view.elements().iter().filter(|element| adding.as_ref() == Some(&element.name));
-        removed_ids.into_iter().chain(replaced.map(|element| element.id)).collect()
-    }
-
-    fn accept(&mut self, at: usize, id: OperationId, op: Op, context: Option<Vec<OperationId>>) {
-        let removed_ids = context.unwrap_or_else(|| self.ids_removed_by(at, &id, &op));
-        self.removers.push(Remover { op: op.clone(), known: self.known_at(at).collect() });
+    fn accept(&mut self, at: usize, request: Request, is_known: bool) -> Result<(), Violation> {
         let origin_ts = self.tick();
+        let removed_ids = origin::checked_list(self, at, &request, is_known, origin_ts)?;
+        let Request { id, op, .. } = request;
+        self.removers.push(Remover { op: op.clone(), known: self.known_at(at).collect() });
         self.streams[at].push(Delta { origin_ts, id, op, removed_ids });
         self.nodes[at].held[at] = origin_ts;
+        Ok(())
     }
 
     fn apply(&mut self, at: usize, until: usize) {
@@ -314,17 +312,18 @@ impl World {
         }
     }
 
+    /// The deltas of one origin in a node's overlay.
+    pub(crate) fn unfolded(&self, at: usize, origin: usize) -> impl Iterator<Item = &Delta> {
+        let Node { base, held, .. } = &self.nodes[at];
+        let (folded, held) = (base.folded[origin], held[origin]);
+        let is_unfolded = move |delta: &&Delta| delta.origin_ts > folded && delta.origin_ts <= held;
+        self.streams[origin].iter().filter(is_unfolded)
+    }
+
     /// The deltas that a node's readers see in addition to its base, in some order.
     pub(crate) fn overlay(&self, at: usize, order: u64) -> Vec<&Delta> {
-        let Node { base, held, .. } = &self.nodes[at];
-        let mut deltas: Vec<&Delta> = (0..NODES)
-            .flat_map(|origin| {
-                let visible = move |delta: &&Delta| {
-                    delta.origin_ts > base.folded[origin] && delta.origin_ts <= held[origin]
-                };
-                self.streams[origin].iter().filter(visible)
-            })
-            .collect();
+        let mut deltas: Vec<&Delta> =
+            (0..NODES).flat_map(|origin| self.unfolded(at, origin)).collect();
         let mut random = order;
         for last in (1..deltas.len()).rev() {
             random = random
@@ -378,6 +377,16 @@ impl World {
 
     fn known_at(&self, at: usize) -> impl Iterator<Item = OperationId> {
         self.writes_at(at).map(|(id, _)| *id)
+    }
+}
+
+/// Whether an operation removes the element with this name.
+pub(crate) fn removes(op: &Op, name: &Bytes) -> bool {
+    match op {
+        Op::SetRemove { element } => element == name,
+        Op::MapRemove { field } => field == name,
+        Op::Delete | Op::Disable => true,
+        _ => false,
     }
 }
 
