@@ -32,6 +32,9 @@ type Receipt struct {
 	// NotClosed is true if a causal [Client.Scan] or [Client.GetMany] may show a write without its
 	// dependencies.
 	NotClosed bool
+	// Superseded is true if a causal or eventual remove has left a younger add. With [FullReceipt], it is
+	// also true if a put is known to lose to a later write.
+	Superseded bool
 }
 
 // Stages returns the time that the call spent in each stage on the nodes, such as "sync". It needs
@@ -170,6 +173,7 @@ func receiptOf(raw *pb.Receipt) Receipt {
 	return Receipt{
 		Level: nameOf(levels, raw.GetLevelGiven()), Node: raw.GetNode(), Region: raw.GetRegion(),
 		Role: nameOf(roles, raw.GetRole()), Raw: raw, NotClosed: raw.GetNotClosed(),
+		Superseded: raw.GetSuperseded(),
 	}
 }
 

@@ -49,6 +49,14 @@ class Receipt:
         return self.raw.not_closed
 
     @property
+    def superseded(self) -> bool:
+        """Whether a causal or eventual remove has left a younger add.
+
+        With `full_receipt`, also whether a put is known to lose to a later write.
+        """
+        return self.raw.superseded
+
+    @property
     def proof(self) -> str | None:
         """With `full_receipt`: the mechanism that guaranteed the level, such as "committed"."""
         return _name(types.Proof, self.raw.proof) if self.raw.proof else None

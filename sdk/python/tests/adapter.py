@@ -61,7 +61,7 @@ def plain(result):
         case latitude.Version():
             return version(result)
         case latitude.Receipt():
-            return fields("level", "node", "region", "not_closed")
+            return fields("level", "node", "region", "not_closed", "superseded")
         case latitude.Part():
             return fields("size", "elements", "fields")
         case latitude.Leader():

@@ -21,6 +21,11 @@ export interface Receipt {
   role?: "leader" | "follower" | "learner";
   /** Whether a causal `scan` or `getMany` may show a write without its dependencies. */
   notClosed?: boolean;
+  /**
+   * Whether a causal or eventual remove has left a younger add. With `fullReceipt`, also whether a put is known to lose
+   * to a later write.
+   */
+  superseded?: boolean;
   /** With `fullReceipt`: the time that the call spent in each stage on the nodes, such as "sync". */
   stagesMs?: Record<string, number>;
   /** All fields. */
@@ -130,8 +135,9 @@ export function stagesUs(stages: types.Stages): [name: string, us: number][] {
 }
 
 function receipt({ receipt: raw = create(types.ReceiptSchema) }: pb.Reply): Receipt {
-  const { levelGiven, node, region, role, notClosed } = raw;
-  const result: Receipt = serializable({ level: levelName(levelGiven), node, region, role: ROLES[role], notClosed, raw });
+  const { levelGiven, node, region, role, notClosed, superseded } = raw;
+  const level = levelName(levelGiven);
+  const result: Receipt = serializable({ level, node, region, role: ROLES[role], notClosed, superseded, raw });
   if (raw.stages) result.stagesMs = Object.fromEntries(stagesUs(raw.stages).map(([name, us]) => [name, us / 1000]));
   return result;
 }

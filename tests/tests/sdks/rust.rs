@@ -320,6 +320,7 @@ fn receipt<T>(answer: &Answer<T>) -> Value {
     json!({
         "level": receipt.and_then(|receipt| receipt.level_given).map(|level| level.name()),
         "not_closed": receipt.map(|receipt| receipt.not_closed),
+        "superseded": receipt.map(|receipt| receipt.superseded),
     })
 }
 

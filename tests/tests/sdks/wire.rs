@@ -5,6 +5,7 @@ mod load;
 mod moments;
 mod not_closed;
 mod recovery;
+mod superseded;
 mod transactions;
 
 use std::net::SocketAddr;
@@ -455,6 +456,7 @@ async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
         .await?;
     let mut scene = Scene::start(sdk, fault).await?;
     not_closed::the_flag_reaches_the_caller(&mut scene).await?;
+    superseded::the_flag_reaches_the_caller(&mut scene).await?;
     large_messages_pass(scene).await
 }
 

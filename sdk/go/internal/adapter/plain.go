@@ -61,7 +61,9 @@ func plain(result any) any {
 		}
 		return orNull([]uint64{r.Time, 1, uint64(r.Node), r.Sequence}, r != latitude.Version{})
 	case latitude.Receipt:
-		return object{"level": r.Level, "node": r.Node, "region": r.Region, "not_closed": r.NotClosed}
+		return object{
+			"level": r.Level, "node": r.Node, "region": r.Region, "not_closed": r.NotClosed, "superseded": r.Superseded,
+		}
 	case latitude.Aggregate:
 		return object{
 			"count": r.Count, "skipped": r.Skipped, "sum": plain(&r.Sum), "min": plain(r.Min), "max": plain(r.Max),

@@ -57,8 +57,12 @@ fn page(index: usize, count: usize) -> v1::reply::Result {
 }
 
 fn reply(sent: &Sent, result: v1::reply::Result, (level, not_closed): (v1::Level, bool)) {
-    let receipt = Some(v1::Receipt { level_given: level.into(), not_closed, ..Default::default() });
-    let (tag, result) = (sent.command.tag, Some(result));
+    let receipt = v1::Receipt { level_given: level.into(), not_closed, ..Default::default() };
+    reply_with(sent, result, receipt);
+}
+
+pub(super) fn reply_with(sent: &Sent, result: v1::reply::Result, receipt: v1::Receipt) {
+    let (tag, result, receipt) = (sent.command.tag, Some(result), Some(receipt));
     let token =
         Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 0 }).encode().into();
     let reply = v1::Reply { tag, clock: CLOCK, token, result, receipt, moment: None };
