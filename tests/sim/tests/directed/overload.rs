@@ -172,7 +172,8 @@ fn busy_peers_nearby_get_two_entries_in_each_round_trip() {
     let tick = Duration::from_millis(1);
     play(Layout { tick, far: (FAR, FAR), ..regions(7) }, split_at(&[]), async |script| {
         make_peers_busy(script).await;
-        script.lead("k", 1).await?;
+        // The preferred leader. The balancer would take the range from any other during the load.
+        script.lead("k", 2).await?;
         let replies = steady_load(script, 3_000).await?;
         let commit_time = |reply: wire::Reply| Some(reply.receipt?.version?.time);
         let entries: Option<BTreeSet<_>> = replies.into_iter().map(commit_time).collect();
