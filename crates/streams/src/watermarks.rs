@@ -50,7 +50,8 @@ struct Watermark {
     standing: Standing,
     /// Dependencies up to here need nothing from the stream in this range. Above W only for a newcomer.
     waived: Timestamp,
-    /// V may pass this range up to here. Unlike a waiver, that meets no dependency by itself.
+    /// The stream may become visible up to here without waiting for this range. Unlike with `waived`, a dependency on
+    /// the stream in this range is still unmet.
     passed: Timestamp,
 }
 
