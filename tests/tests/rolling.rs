@@ -55,7 +55,7 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     // `init` has enabled all features.
     let first = fixture.cluster().node(0);
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 8 is enabled."));
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 9 is enabled."));
     restart_in_turn(&fixture, &mut load).await?;
     versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;

@@ -10,7 +10,9 @@ use latitude_types::{
 };
 
 use crate::backups::BackupRecord;
-use crate::format::{EXPIRY_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL, RETRIES_LEVEL};
+use crate::format::{
+    EXPIRY_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL, RELEASE_0_6_LEVEL, RETRIES_LEVEL,
+};
 use crate::homes::HomeIndex;
 use crate::moves::Move;
 use crate::options::KeyspaceOptions;
@@ -89,9 +91,16 @@ impl Directory {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
             } else if starts(key::NEXT)
-                || [key::SPLITS, key::EXPIRY, key::REGIONS, key::RETRIES, key::RELEASE_0_5]
-                    .map(str::as_bytes)
-                    .contains(&row)
+                || [
+                    key::SPLITS,
+                    key::EXPIRY,
+                    key::REGIONS,
+                    key::RETRIES,
+                    key::RELEASE_0_5,
+                    key::RELEASE_0_6,
+                ]
+                .map(str::as_bytes)
+                .contains(&row)
             {
                 // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
@@ -109,6 +118,7 @@ impl Directory {
         }
         directory.read_options();
         directory.enabled_level = [
+            (RELEASE_0_6_LEVEL, key::RELEASE_0_6),
             (RELEASE_0_5_LEVEL, key::RELEASE_0_5),
             (RETRIES_LEVEL, key::RETRIES),
             (REGIONS_LEVEL, key::REGIONS),
@@ -221,8 +231,8 @@ impl Directory {
 
     /// The birth from which an `Idempotency-Key` gets the ids of [`RETRIES_LEVEL`], if that level is enabled.
     pub fn retries_since(&self) -> Option<Timestamp> {
-        let marker = self.text_row(&key::retries()).or_else(|| self.text_row(&key::release_0_5()));
-        marker?.parse().ok().map(Timestamp)
+        let markers = [key::retries(), key::release_0_5(), key::release_0_6()];
+        markers.iter().find_map(|marker| self.text_row(marker))?.parse().ok().map(Timestamp)
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -585,17 +595,20 @@ mod tests {
         assert_eq!(enabled(&["feature/regions", "feature/retries"]), (7, true));
         assert_eq!(enabled(&["feature/0.5"]), (8, true));
         assert_eq!(enabled(&["feature/0.5", "feature/retries"]), (8, true));
+        assert_eq!(enabled(&["feature/0.6"]), (9, true));
+        assert_eq!(enabled(&["feature/0.5", "feature/0.6"]), (9, true));
     }
 
     /// A later time would change the ids of HTTP writes that may be retried.
     #[test]
-    fn the_marker_of_level_8_does_not_replace_the_time_of_level_7() {
+    fn a_later_marker_does_not_replace_the_time_of_an_earlier_one() {
         let retries_since = |rows: &[(&str, &str)]| {
             let rows = rows.iter().map(|(marker, time)| (marker.as_bytes(), time.as_bytes()));
             Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap().retries_since()
         };
-        let rows = [("feature/0.5", "5678"), ("feature/retries", "1234")];
-        assert_eq!(retries_since(&rows[..1]), Some(Timestamp(5678)));
+        let rows = [("feature/0.6", "9012"), ("feature/0.5", "5678"), ("feature/retries", "1234")];
+        assert_eq!(retries_since(&rows[..1]), Some(Timestamp(9012)));
+        assert_eq!(retries_since(&rows[..2]), Some(Timestamp(5678)));
         assert_eq!(retries_since(&rows), Some(Timestamp(1234)));
     }
 

@@ -47,8 +47,11 @@ pub const GROWTH_LEVEL: u32 = 7;
 /// The feature level of release 0.5. The members of a range follow the stream of a new replica before its admission.
 pub const RELEASE_0_5_LEVEL: u32 = 8;
 
+/// The feature level of release 0.6. Nodes push their suspicions, and three voters elect without comparing logs.
+pub const RELEASE_0_6_LEVEL: u32 = 9;
+
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = RELEASE_0_5_LEVEL;
+pub const LEVEL: u32 = RELEASE_0_6_LEVEL;
 
 /// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
 /// own store holds some records without a version byte, which must keep the layout of version 3.

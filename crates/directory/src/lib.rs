@@ -42,7 +42,7 @@ pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
 pub use format::{
     CHANGES_LEVEL, EXPIRY_LEVEL, GROWTH_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL,
-    RETRIES_LEVEL, SCANS_LEVEL, SPLIT_LEVEL,
+    RELEASE_0_6_LEVEL, RETRIES_LEVEL, SCANS_LEVEL, SPLIT_LEVEL,
 };
 pub use homes::{Home, Homes, is_home_scope};
 pub use moves::{Ending, Move, Stage};

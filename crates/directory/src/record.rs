@@ -82,6 +82,14 @@ pub mod key {
         make(RELEASE_0_5, "")
     }
 
+    pub(crate) const RELEASE_0_6: &str = "feature/0.6";
+
+    /// The key of the marker row that enables [`crate::RELEASE_0_6_LEVEL`] and all lower levels. It holds a time like
+    /// [`retries`], which counts only without an earlier marker. An older version rejects a directory with this row.
+    pub fn release_0_6() -> Key {
+        make(RELEASE_0_6, "")
+    }
+
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
     // prefix.
 

@@ -4,7 +4,9 @@
 //! possibility of a rollback.
 
 use futures::future::join_all;
-use latitude_directory::{LEVEL, NodeRecord, RELEASE_0_5_LEVEL, RETRIES_LEVEL, key};
+use latitude_directory::{
+    LEVEL, NodeRecord, RELEASE_0_5_LEVEL, RELEASE_0_6_LEVEL, RETRIES_LEVEL, key,
+};
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_types::{Error, Reason, Timestamp};
 use tokio::time::{Instant, timeout};
@@ -13,7 +15,7 @@ use crate::cluster::discovery::call_timeout;
 use crate::cluster::{Cluster, liveness};
 use crate::kv::{Kv, meta};
 
-const _: () = assert!(LEVEL == RELEASE_0_5_LEVEL, "a new feature level needs a marker of its own");
+const _: () = assert!(LEVEL == RELEASE_0_6_LEVEL, "a new feature level needs a marker of its own");
 
 /// The time for all nodes to read the marker, before the ids of HTTP writes change.
 ///
@@ -61,6 +63,7 @@ pub(super) async fn enable(
     deadline: Instant,
 ) -> Result<(), Error> {
     let (marker, row) = match level {
+        RELEASE_0_6_LEVEL => (key::release_0_6(), retries_since.0.to_string()),
         RELEASE_0_5_LEVEL => (key::release_0_5(), retries_since.0.to_string()),
         RETRIES_LEVEL => (key::retries(), retries_since.0.to_string()),
         _ => (key::regions(), "true".to_owned()),
