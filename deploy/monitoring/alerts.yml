@@ -83,7 +83,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is nearly full"
-          description: "Reads go on. Make room on the disk."
+          description: "Reads go on. Make room on the disk. If latitude_store_short_of_inodes is 1, it lacks inodes, not bytes."
       - alert: LatitudeKeyspaceNearlyFull
         expr: max by (job, keyspace) (latitude_keyspace_size_bytes / latitude_keyspace_max_size_bytes) >= 0.8
         for: 1m
@@ -103,6 +103,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full within a day, if it goes on like this"
+      - alert: LatitudeInodesRunOut
+        expr: predict_linear(latitude_store_free_inodes[6h], 24 * 3600) < 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has no inodes within a day, if it goes on like this"
+          description: "Find the program that creates files there, with `du --inodes`."
       - alert: LatitudeDataExceedsFreeSpace
         expr: latitude_store_bytes > 4 * latitude_store_free_bytes
         for: 1h

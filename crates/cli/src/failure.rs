@@ -224,7 +224,9 @@ impl Failure {
                 "the request had no effect; check which nodes are reachable with `latitude admin nodes`, or raise \
                  --timeout"
             }
-            Reason::DiskFull => "free up space on the node's disk; reads still work",
+            Reason::DiskFull => {
+                "make room on the node's disk (see `df` and `df -i`); reads still work"
+            }
             Reason::Internal => "this is a bug in Latitude: please report it with the node's log",
             _ => match error.kind() {
                 Kind::Redirect | Kind::Unavailable | Kind::Exhausted => match error.retry_after {

@@ -11,7 +11,7 @@ pub(crate) mod arrivals;
 pub(crate) mod clock;
 pub(crate) mod config;
 mod cpu;
-mod disk;
+pub(crate) mod disk;
 pub(crate) mod events;
 pub(crate) mod frames;
 pub(crate) mod log_throttle;
@@ -68,8 +68,7 @@ pub(crate) struct Host {
     pub(crate) stopping: CancellationToken,
     /// Set in the second step: the node finishes the requests in flight and rejects new ones.
     pub(crate) draining: AtomicBool,
-    /// Set while the free space is below the floor.
-    pub(crate) disk_full: AtomicBool,
+    pub(crate) disk: disk::Shortages,
     pub(crate) throttle: Throttle,
     pub(crate) cpu: Mutex<CpuWindow>,
     pub(crate) stalls: Box<dyn StallMeter>,
@@ -103,9 +102,5 @@ impl Host {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::SeqCst)
-    }
-
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.disk_full.load(Ordering::Relaxed)
     }
 }

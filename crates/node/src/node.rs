@@ -39,6 +39,7 @@ use crate::host::Host;
 use crate::host::adversary::DelayedApply;
 use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
+use crate::host::disk::Shortages;
 use crate::host::events::Events;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
@@ -173,7 +174,7 @@ impl Node {
             started: Instant::now(),
             stopping: CancellationToken::new(),
             draining: AtomicBool::new(false),
-            disk_full: AtomicBool::new(false),
+            disk: Shortages::default(),
             throttle: Throttle::default(),
             cpu: Mutex::default(),
             stalls,

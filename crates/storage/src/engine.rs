@@ -163,6 +163,12 @@ pub trait Engine: View + 'static {
     /// The capacity of the store's disk, used and free, in bytes; 0 if unknown.
     fn total_space(&self) -> Result<u64>;
 
+    /// The free inodes on the store's disk, without those that the engine keeps in reserve or will take for it.
+    /// `None`: the file system has no limit, or does not report it.
+    fn free_inodes(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// The approximate size of the rows in a span, in bytes. It may leave out the most recent writes.
     fn size_of(&self, column: Column, span: &Span) -> u64;
 

@@ -78,6 +78,7 @@ struct State {
     failed: bool,
     sync_fails: bool,
     free_space: u64,
+    free_inodes: Option<u64>,
     backlog: Backlog,
     /// Counts how often the files were copied.
     created_at: u64,
@@ -155,6 +156,11 @@ impl MemoryDisk {
     /// free space.
     pub fn set_free_space(&self, bytes: u64) {
         self.lock().free_space = bytes;
+    }
+
+    /// Sets the result of `free_inodes`. Writes need no inodes.
+    pub fn set_free_inodes(&self, inodes: Option<u64>) {
+        self.lock().free_inodes = inodes;
     }
 
     /// Sets the result of `backlog`. Writes neither change it nor stall.
@@ -375,6 +381,10 @@ impl Engine for MemoryEngine {
 
     fn total_space(&self) -> Result<u64> {
         Ok(0)
+    }
+
+    fn free_inodes(&self) -> Result<Option<u64>> {
+        Ok(self.state()?.free_inodes)
     }
 
     fn size_of(&self, column: Column, span: &Span) -> u64 {

@@ -156,6 +156,10 @@ impl Engine for SimEngine {
         self.engine.total_space()
     }
 
+    fn free_inodes(&self) -> Result<Option<u64>> {
+        self.engine.free_inodes()
+    }
+
     fn size_of(&self, column: Column, span: &Span) -> u64 {
         self.engine.size_of(column, span)
     }

@@ -56,7 +56,7 @@ pub(crate) fn node_problems(replicas: &Replicas, level: Level) -> Vec<String> {
 pub(crate) fn local_write_problem(kv: &Kv) -> Option<String> {
     let problem = |why: &str| Some(format!("the node accepts no causal or eventual writes: {why}"));
     if kv.host.is_disk_full() {
-        return problem("its free disk space is below the minimum");
+        return problem(kv.host.disk_problem());
     }
     let (own, directory) = (kv.cluster.node().ok()?, kv.cluster.catalog.current());
     let is_own = |origin: &Origin| origin.node == own && origin.state == OriginState::Active;

@@ -219,7 +219,7 @@ async fn route(
         }
         Reason::DiskFull if has_room_elsewhere(kv, &here, request) => {
             // After `DISK_FULL`, clients of earlier releases retry at the same node.
-            let message = "free disk space on this node is below the minimum: try another replica";
+            let message = format!("{}: try another replica", kv.host.disk_problem());
             Err(Error::new(Reason::NotOrigin, message))
         }
         _ => Err(error),

@@ -359,6 +359,12 @@ impl Cluster {
         self.sim_node(node).disk.set_free_space(bytes);
     }
 
+    /// Leaves this many inodes free on a node's disk. `None`: it reports no inodes, as at the start.
+    pub fn set_free_inodes(&mut self, node: u32, inodes: Option<u64>) {
+        self.fault("leave_inodes", json!({ "node": node, "inodes": inodes }));
+        self.sim_node(node).disk.set_free_inodes(inodes);
+    }
+
     /// Sets the number of files in level 0 that a node's store reports.
     pub fn set_level0_files(&mut self, node: u32, level0_files: u64) {
         self.fault("level0_files", json!({ "node": node, "files": level0_files }));

@@ -175,7 +175,9 @@ pub(crate) enum Action {
     FailSync(u32),
     /// This many bytes are left on the disk, which may stop the node.
     LeaveFree(u32, u64),
-    /// The disk has space again and no sync fails; the node starts again if it has stopped.
+    /// No inode is left on the disk.
+    TakeInodes(u32),
+    /// The disk has room again and no sync fails; the node starts again if it has stopped.
     RepairDisk(u32),
     /// The node restarts if a fatal error or a crash during a snapshot has stopped it.
     Revive(u32),
@@ -278,9 +280,13 @@ pub(crate) fn draw(
         }
         Kind::FailedSync => steps.lasting(Action::FailSync(one), Action::RepairDisk(one)),
         Kind::DiskFull => {
-            // Below the floor writes are refused; below a few bytes nothing at all can be written.
-            let free = if random.random_ratio(2, 3) { 1 << 20 } else { 16 };
-            steps.lasting(Action::LeaveFree(one, free), Action::RepairDisk(one));
+            // Below a floor writes are refused; below a few bytes nothing at all can be written.
+            let action = match random.random_ratio(2, 3) {
+                true if one < other => Action::LeaveFree(one, 1 << 20),
+                true => Action::TakeInodes(one),
+                false => Action::LeaveFree(one, 16),
+            };
+            steps.lasting(action, Action::RepairDisk(one));
         }
         Kind::SlowDisk => {
             // If all disks are slow at once, a power loss finds many writes unsynced.

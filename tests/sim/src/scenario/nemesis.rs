@@ -99,9 +99,11 @@ impl Nemesis {
                 self.may_stop.insert(node);
                 cluster.set_free_space(node, bytes);
             }
+            Action::TakeInodes(node) => cluster.set_free_inodes(node, Some(0)),
             Action::RepairDisk(node) => {
                 cluster.cancel_sync_failure(node);
                 cluster.set_free_space(node, PLENTY);
+                cluster.set_free_inodes(node, None);
                 self.revive(cluster, node);
             }
             Action::Revive(node) => self.revive(cluster, node),
@@ -164,6 +166,7 @@ impl Nemesis {
                 .for_each(|o| cluster.restore_latency(*node, *o));
             cluster.cancel_sync_failure(*node);
             cluster.set_free_space(*node, PLENTY);
+            cluster.set_free_inodes(*node, None);
             cluster.slow_disk(*node, Duration::ZERO);
             cluster.reset_clock(*node);
             if !except.contains(node) {

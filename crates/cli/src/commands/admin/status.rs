@@ -200,7 +200,7 @@ fn status_text(status: &StatusReply) -> String {
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
-        free += ", below --free-space-floor: writes are rejected, or sent to a node with space";
+        free += ", below --free-space-floor or short of inodes: writes are rejected, or sent to a node with room";
     }
     let snapshots =
         format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
@@ -353,10 +353,9 @@ mod tests {
     #[test]
     fn status_shows_that_writes_are_rejected() {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
-        assert!(
-            status_text(&full)
-                .contains("free space  5 MiB, below --free-space-floor: writes are rejected, or")
-        );
+        assert!(status_text(&full).contains(
+            "free space  5 MiB, below --free-space-floor or short of inodes: writes are rejected"
+        ));
     }
 
     #[test]

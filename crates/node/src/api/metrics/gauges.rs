@@ -93,6 +93,12 @@ const GAUGES: &[Reading] = &[
     ("store_free_bytes", "Free bytes on the store's file system", |at| {
         at.services.host.engine.free_space().unwrap_or(0)
     }),
+    ("store_free_inodes", "Free inodes on the store's file system; 0 if it reports none", |at| {
+        at.services.host.engine.free_inodes().ok().flatten().unwrap_or(0)
+    }),
+    ("store_short_of_inodes", "1 if writes are refused because the disk lacks inodes", |at| {
+        u64::from(at.services.host.lacks_inodes())
+    }),
     ("store_bytes", "Bytes of the store's tables and journal", |at| at.usage.data_bytes),
     ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
         at.usage.compaction_pending_bytes

@@ -38,7 +38,7 @@ fn problems(replicas: &Replicas) -> BTreeSet<String> {
     let (host, cluster) = (&replicas.host, &replicas.cluster);
     let has_damage = !replicas.quarantined.lock().is_empty();
     let conditions = [
-        (host.is_disk_full(), "free disk space is below the minimum"),
+        (host.is_disk_full(), host.disk_problem()),
         (cluster.peers.is_unsynced(), "the clock differs from those of most nodes"),
         (cluster.slowness().is_some(), "the node is much slower than its peers"),
         (cluster.quarantine().is_some(), "the store is quarantined"),

@@ -51,7 +51,8 @@ fn problems(found: &Findings) -> Vec<String> {
         phrase(&found.unreachable, "is unreachable", "are unreachable"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
-        phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
+        phrase(&found.short_of_space, "is short of disk space", "are short of disk space"),
+        phrase(&found.short_of_inodes, "is short of inodes", "are short of inodes"),
         phrase(&found.stopping, "is stopping", "are stopping"),
         phrase(&found.clock_unsynced, "has a wrong clock", "have wrong clocks"),
         phrase(&lagging, "is behind", "are behind"),
@@ -110,8 +111,14 @@ fn advice(found: &Findings) -> Vec<String> {
                 .into(),
         );
     }
-    if !found.disk_full.is_empty() {
-        advice.push(format!("Free disk space on {}, or add a node.", names(&found.disk_full)));
+    if !found.short_of_space.is_empty() {
+        advice.push(format!("Free disk space on {}, or add a node.", names(&found.short_of_space)));
+    }
+    if !found.short_of_inodes.is_empty() {
+        advice.push(format!(
+            "Delete files of other programs from the disk of {}: `df -i` shows its inodes.",
+            names(&found.short_of_inodes)
+        ));
     }
     if !found.clock_unsynced.is_empty() {
         advice.push(format!("Check NTP on {}.", names(&found.clock_unsynced)));

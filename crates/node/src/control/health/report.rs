@@ -48,6 +48,7 @@ pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthRepor
         damaged: damaged.collect(),
         store_copies: replicas.store_copies.lock().clone(),
         disk_full: replicas.host.is_disk_full(),
+        lacks_inodes: replicas.host.lacks_inodes(),
         sizes: replicas.sizes.own.lock().clone(),
         shedding: replicas.host.metrics.shedding.report(),
         write_limit: replicas.host.throttle.reported_limit().unwrap_or(0),

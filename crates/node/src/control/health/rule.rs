@@ -59,7 +59,8 @@ pub(super) struct Findings {
     pub(super) to_export: BTreeMap<NodeId, BTreeSet<String>>,
     /// The keyspaces with a range whose only voter is damaged on a node.
     pub(super) to_salvage: BTreeMap<NodeId, BTreeSet<String>>,
-    pub(super) disk_full: Vec<NodeId>,
+    pub(super) short_of_space: Vec<NodeId>,
+    pub(super) short_of_inodes: Vec<NodeId>,
     pub(super) stopping: Vec<NodeId>,
     pub(super) clock_unsynced: Vec<NodeId>,
     /// Nodes that are much slower than their peers. Their replicas still count for quorums.
@@ -150,7 +151,8 @@ impl Survey {
             damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
             links: self.links.clone(),
             relays: self.links.needed_relays(),
-            disk_full: reporting(|report| report.disk_full),
+            short_of_space: reporting(|report| report.disk_full && !report.lacks_inodes),
+            short_of_inodes: reporting(|report| report.disk_full && report.lacks_inodes),
             stopping: reporting(|report| report.stopping),
             clock_unsynced: reporting(|report| report.clock_unsynced),
             with_old_directory: self.with_old_directory(),

@@ -62,7 +62,12 @@ pub(crate) fn own_report(kv: &Kv, request: LoadRequest) -> LoadAnswer {
     LoadAnswer {
         cpu: cpu.map(|cpu| CpuLoad { cores: cpu.cores, used: cpu.used, idle: cpu.idle }),
         disk_size: kv.host.engine.total_space().unwrap_or(0),
-        disk_free: kv.host.engine.free_space().unwrap_or(0),
+        // Without inodes the space is of no use, so the planner must not count on it.
+        disk_free: if kv.host.lacks_inodes() {
+            0
+        } else {
+            kv.host.engine.free_space().unwrap_or(0)
+        },
         ranges: ranges.into_values().collect(),
         keys: if request.omit_keys { Vec::new() } else { keys.collect() },
         distances: distances(kv),

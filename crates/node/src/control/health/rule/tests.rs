@@ -80,13 +80,17 @@ fn the_required_number_of_voters_depends_on_the_cluster_size() {
 #[test]
 fn after_any_fault_of_one_node_only_that_node_may_stop() {
     type Fault = fn(&mut Reports);
-    let faults: [(&str, Fault); 10] = [
+    let faults: [(&str, Fault); 11] = [
         ("n3 is unreachable", |all| drop(all.remove(&NodeId(3)))),
         ("1 of 1 range lacks replicas", |all| node(all, 3).replicas.clear()),
         ("1 of 1 range lacks replicas", |all| node(all, 3).replicas[0].generation = 2),
         ("n3 is behind", |all| node(all, 3).replicas[0].applied = 9),
         ("n3 is behind", |all| node(all, 1).replicas[0].leader.as_mut().unwrap().silent.push(3)),
         ("n3 is short of disk space", |all| node(all, 3).disk_full = true),
+        ("n3 is short of inodes", |all| {
+            let report = node(all, 3);
+            (report.disk_full, report.lacks_inodes) = (true, true);
+        }),
         ("n3 is stopping", |all| node(all, 3).stopping = true),
         ("n3 has a wrong clock", |all| node(all, 3).clock_unsynced = true),
         ("n3 is quarantined", |all| node(all, 3).quarantine = "a gap".into()),
