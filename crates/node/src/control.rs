@@ -20,7 +20,6 @@
 pub(crate) mod announce;
 pub(crate) mod balancer;
 pub(crate) mod bootstrap;
-mod candidates;
 pub(crate) mod controller;
 pub(crate) mod events;
 pub(crate) mod failover;

@@ -279,6 +279,8 @@ impl Node {
                 "stopping while still the leader of some ranges: no other voter took over in time"
             );
         }
+        // This node may be the nearest voter of its successors. Their votes and first entries are in flight.
+        sleep(3 * cluster.peers.distance_max().min(host.config.settings.heartbeat_interval)).await;
         // Not earlier: the node serves clients while it transfers its leaderships.
         gateway.drain(DRAIN_TIMEOUT).await;
         // Lets the last replies leave before the connections close.

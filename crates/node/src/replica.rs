@@ -7,6 +7,7 @@
 //! This layer does not decide which replicas exist: the reconciler of the control layer opens and deletes them. It knows
 //! nothing about local writes or client requests.
 
+pub(crate) mod candidates;
 pub(crate) mod catalog_sync;
 pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
@@ -40,6 +41,7 @@ use self::changes::Changes;
 use self::floors::MetFloors;
 use self::handle::Replica;
 use self::prompt_commits::PromptCommits;
+use self::proposer::EntryBudget;
 use crate::cluster::Cluster;
 use crate::host::Host;
 
@@ -63,6 +65,8 @@ pub(crate) struct Replicas {
     pub(crate) scrub: Mutex<Report>,
     /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
     pub(crate) reconcile: Notify,
+    /// Notified when a write waits until this node, whose disk is full, has transferred its leaderships.
+    pub(crate) wake_balancer: Notify,
     /// The replicas whose leader, members or origins have changed.
     pub(crate) changes: Changes,
     /// The ranges with a closed timestamp that is not stored yet.
@@ -71,6 +75,7 @@ pub(crate) struct Replicas {
     /// The positions for which sweeps keep tombstones.
     pub(crate) holds: Mutex<holds::Holds>,
     pub(crate) prompt_commits: Arc<PromptCommits>,
+    entry_budget: Arc<EntryBudget>,
     /// The last reply with rows of the directory.
     served_directory: catalog_sync::LastReply,
     open: RwLock<BTreeMap<RangeId, Replica>>,
@@ -78,6 +83,11 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     pub(crate) fn new(cluster: &Arc<Cluster>, snapshots: Snapshots, shared: SharedState) -> Self {
+        let config = &cluster.host.config;
+        let entry_budget = EntryBudget::new(
+            config.limits.entry_budget_bytes,
+            config.settings.election_timeout_max,
+        );
         Self {
             host: Arc::clone(&cluster.host),
             cluster: Arc::clone(cluster),
@@ -90,11 +100,13 @@ impl Replicas {
             sizes: Default::default(),
             scrub: Mutex::default(),
             reconcile: Notify::new(),
+            wake_balancer: Notify::new(),
             changes: Changes::default(),
             newly_closed: Mutex::default(),
             met_floors: MetFloors::default(),
             holds: Mutex::default(),
             prompt_commits: Arc::default(),
+            entry_budget: Arc::new(entry_budget),
             served_directory: Default::default(),
             open: RwLock::default(),
         }

@@ -1,6 +1,7 @@
 //! Transfers leaderships to spread them over the nodes, and away from this node while it has a fault. The rules are
 //! in `latitude_placement`.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,15 @@ use latitude_streams::Reachability;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Control, candidates};
+use super::Control;
 use crate::cluster::Cluster;
 use crate::control::records::node_info;
+use crate::replica::candidates;
 use crate::replica::handle::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two attempts to give up leaderships.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The cooldown of a range after this task has transferred its leadership, in election timeouts.
 const COOLDOWN_TIMEOUTS: u32 = 3;
 /// The most concurrent transfers for balancing, except those of urgent ranges.
@@ -41,7 +45,10 @@ pub(crate) async fn run(control: Arc<Control>) {
     let skipped_max =
         (control.host.config.thresholds.period().as_secs() as usize).saturating_sub(1);
     loop {
-        sleep(CHECK_INTERVAL).await;
+        // Each waiting write wakes this task, so a pause comes first.
+        sleep(RETRY_PAUSE).await;
+        let woken = control.replicas.wake_balancer.notified();
+        _ = timeout(CHECK_INTERVAL - RETRY_PAUSE, woken).await;
         if control.host.is_draining() {
             continue;
         }
@@ -250,7 +257,7 @@ pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
             transfer_target(control, handle, TransferCause::Forced, |_| Instant::now() < deadline)
         })
         .await;
-        sleep(Duration::from_millis(50)).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -284,7 +291,8 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
-/// The best target for a leadership transfer among the voters that pass `is_allowed`. The longest log wins a tie.
+/// The best target for a leadership transfer among the voters that pass `is_allowed`. The longest log wins a tie,
+/// and then the preferred voter, from which the range need not move again.
 fn transfer_target(
     control: &Control,
     handle: &Replica,
@@ -294,12 +302,17 @@ fn transfer_target(
     let (group, status) = (&handle.group, handle.group.status());
     let mut voters = Vec::from_iter(status.voters.iter().copied());
     voters.retain(|voter| *voter != group.replica() && is_allowed(voter.node));
-    voters.sort_by_cached_key(|voter| group.matched(*voter));
+    let directory = control.cluster.catalog.current();
+    let preferred = &directory.range(handle.id()).unwrap_or(&handle.record).voters;
+    voters.sort_by_cached_key(|voter| {
+        let place = preferred.iter().position(|listed| listed == voter);
+        (Reverse(group.matched(*voter)), place.unwrap_or(usize::MAX))
+    });
     let rate = |voter: ReplicaId| {
         (voter.node, candidates::of_voter(&control.cluster, handle, &status, voter))
     };
     // Keep the target of a transfer in flight. Two targets would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.transfer_target(token));
     let kept = cause.choose(begun.filter(|voter| voters.contains(voter)).map(rate));
-    kept.or_else(|| cause.choose(voters.into_iter().rev().map(rate)))
+    kept.or_else(|| cause.choose(voters.into_iter().map(rate)))
 }

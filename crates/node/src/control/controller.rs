@@ -29,10 +29,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Control;
 use crate::cluster::Cluster;
+use crate::control::members;
 use crate::control::records::to_replicas;
-use crate::control::{candidates, members};
 use crate::host::Host;
 use crate::kv::Kv;
+use crate::replica::candidates;
 use crate::replica::handle::Replica;
 
 /// How often the ranges that have changed, or are changing, are compared with their records.

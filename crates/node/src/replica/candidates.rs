@@ -13,7 +13,7 @@ use crate::replica::handle::Replica;
 const STALL_ALLOWANCE: Duration = Duration::from_secs(2);
 
 /// The flaws that all replicas of a peer share.
-pub(super) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
+pub(crate) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
     let state = cluster.peers.state(node);
     let offset = Duration::from_millis(cluster.peers.clock_offset_ms(node).unsigned_abs());
     let is_starved = cluster.is_starved();
@@ -38,7 +38,7 @@ pub(super) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
 }
 
 /// The flaws of another voter of a range that this node leads.
-pub(super) fn of_voter(
+pub(crate) fn of_voter(
     cluster: &Cluster,
     handle: &Replica,
     status: &GroupStatus,
