@@ -20,6 +20,7 @@ mod guide;
 mod histories;
 mod http_api;
 mod import;
+mod inodes;
 mod levels;
 mod liveness;
 mod load;
