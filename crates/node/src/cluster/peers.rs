@@ -71,6 +71,8 @@ pub(crate) struct PeerState {
     pub(crate) direct_distance: distance::Distance,
     /// Set while its connections pass through a relay.
     tunnel: Option<TunnelTiming>,
+    /// It has a detour, but the probes of its direct link pass. So that link may carry the tunnels of other links.
+    do_probes_pass: bool,
     /// The feature level in its greeting. 0 before the first greeting.
     pub(crate) level: u32,
     /// It accepts appends with thin entries.
@@ -124,9 +126,14 @@ impl PeerState {
             .silence_limit()
     }
 
+    /// Whether its direct link works. During a detour, the pings show that it runs, and the probes test the link.
     fn replies_directly(&self, within: Duration) -> bool {
         let is_recent = self.last_reply.is_some_and(|reply| reply.elapsed() <= within);
-        is_recent && !self.is_disconnected && !self.is_detoured()
+        is_recent && !self.is_disconnected && !self.needs_detour()
+    }
+
+    fn needs_detour(&self) -> bool {
+        self.is_detoured() && !self.do_probes_pass
     }
 
     fn observe_ping(&mut self, sent: Instant, received: Instant) {

@@ -19,6 +19,8 @@ use super::script::{self, SECOND, Script, get, play, put, split_at};
 /// A detour works within this time.
 const MASKED: Duration = Duration::from_secs(6);
 const TRIANGLE: [&str; 3] = ["ap", "eu", "us"];
+/// n4 is beside n1, and so the first relay of its links.
+const SQUARE: [&str; 4] = ["ap", "eu", "us", "ap"];
 
 /// One node for each entry of `regions`.
 fn layout(regions: &[&str]) -> Layout {
@@ -148,6 +150,57 @@ fn a_relay_in_the_region_of_an_end_comes_first_and_another_replaces_it() {
         expect_relay(test, 2, Some(4)).await?;
         after(test, |cluster| cluster.crash(4, Crash::PowerLost)).await;
         expect_relay(test, 2, Some(3)).await
+    });
+}
+
+/// Leaves the link n1-n3 with a detour through n4, although its probes pass.
+async fn break_and_heal(test: &Script) -> Result<()> {
+    after(test, |cluster| cluster.partition(1, 3)).await;
+    test.on(Cluster::heal).await;
+    sleep(2 * SECOND).await;
+    expect_relay(test, 3, Some(4)).await
+}
+
+#[test]
+fn a_link_that_has_just_healed_carries_the_tunnels_of_another() {
+    play(layout(&SQUARE), split_at(&[]), async |test| {
+        test.lead("k", 2).await?;
+        break_and_heal(test).await?;
+        // Only n3 reaches both ends. n1 needs the healed link as the first leg, and n2 as the second.
+        test.on(|cluster| [1, 4].into_iter().for_each(|node| cluster.partition(node, 2))).await;
+        sleep(MASKED - 2 * SECOND).await;
+        serves(test, 1, SECOND).await?;
+        expect_relay(test, 2, Some(3)).await?;
+        let back = switches(test, 2, 1).await?;
+        ensure!(back == ["the link to n1 is broken; n3 carries its traffic"], "{back:?}");
+
+        // The tunnels outlast the earlier detour.
+        serves(test, 1, MASKED).await?;
+        expect_relay(test, 3, None).await?;
+        ensure!(switches(test, 1, 2).await?.len() == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_dies_beside_a_flapping_link_causes_no_switch() {
+    play(layout(&SQUARE), split_at(&[]), async |test| {
+        test.lead("k", 3).await?;
+        break_and_heal(test).await?;
+        for crash in [Crash::Killed, Crash::PowerLost] {
+            test.on(move |cluster| cluster.crash(2, crash)).await;
+            for _ in 0..2 {
+                serves(test, 1, 2 * SECOND).await?;
+                test.on(|cluster| cluster.partition(1, 3)).await;
+                serves(test, 1, 2 * SECOND).await?;
+                test.on(Cluster::heal).await;
+            }
+            test.on(|cluster| cluster.restart(2)).await;
+            sleep(3 * SECOND).await;
+        }
+        let count = metric(test, 1, "latitude_path_switches_total").await?;
+        ensure!(count == 1.0, "{:?}", events_of(test, 1).await);
+        Ok(())
     });
 }
 

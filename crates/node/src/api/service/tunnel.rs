@@ -1,6 +1,7 @@
 //! Relays a [tunnel](crate::cluster::peers::tunnel) between two other members.
 //!
-//! The caller names a node, never an address. This node dials only an address at which that member answers its pings.
+//! The caller names a node, never an address. This node dials only an address at which that member answers its pings
+//! or probes.
 
 use std::io;
 use std::sync::Arc;

@@ -61,8 +61,9 @@ pub(super) struct Path {
     route: Route,
     /// The channel for unary calls, and its address.
     channel: Option<(String, Channel)>,
-    /// The address at which the lane of the pings last connected on this route.
-    ping_address: Option<String>,
+    /// The address at which the peer has answered directly since the last switch: to the pings, or during a detour to
+    /// the probes.
+    direct_address: Option<String>,
     search: Option<(Search, DropGuard)>,
     trial: Option<DropGuard>,
     probes: Option<DropGuard>,
@@ -116,11 +117,17 @@ impl Peers {
         reports.collect()
     }
 
-    /// The address at which a node currently answers pings on the direct path.
+    /// Whether the current path to a peer delivers replies. Unlike a suspicion, this ignores the peer's requests.
+    pub(crate) fn replies(&self, peer: NodeId) -> bool {
+        let state = self.state(peer);
+        state.last_reply.is_some_and(|reply| reply.elapsed() <= state.silence_limit())
+    }
+
+    /// The address at which a node currently answers pings or probes on the direct path.
     pub(crate) fn direct_address(&self, node: NodeId) -> Option<String> {
         let (paths, state) = (self.inner.paths.lock(), self.state(node));
         let path = paths.get(&node).filter(|path| !path.rule.do_probes_fail())?;
-        path.ping_address.clone().filter(|_| state.replies_directly(state.silence_limit()))
+        path.direct_address.clone().filter(|_| state.replies_directly(state.silence_limit()))
     }
 
     /// A channel for one unary call to a node, which is counted here. The connection is kept until the path changes, or
@@ -164,8 +171,8 @@ impl Peers {
     /// Records that the peer has accepted the lane of the pings.
     pub(super) fn on_pings_connected(&self, peer: NodeId, route: &Route, address: &str) {
         let mut path = self.path(peer);
-        if !route.retired.is_cancelled() {
-            path.ping_address = Some(address.to_owned());
+        if route.relay.is_none() && !route.retired.is_cancelled() {
+            path.direct_address = Some(address.to_owned());
         }
     }
 
@@ -206,9 +213,13 @@ impl Peers {
         }
     }
 
-    fn on_probe(&self, peer: NodeId, has_passed: bool) {
+    /// Records the result of a probe: the address at which the peer has answered, or `None` for a failure.
+    fn on_probe(&self, peer: NodeId, answered_at: Option<&str>) {
         let mut path = self.path(peer);
-        let ended = path.rule.on_probe(Instant::now(), has_passed);
+        if path.route.relay.is_some() {
+            path.direct_address = answered_at.map(str::to_owned);
+        }
+        let ended = path.rule.on_probe(Instant::now(), answered_at.is_some());
         self.advance(peer, &mut path, ended);
     }
 
@@ -242,7 +253,7 @@ impl Peers {
                 rule: Rule::new(Instant::now()),
                 route: self.direct_route(),
                 channel: None,
-                ping_address: None,
+                direct_address: None,
                 search: None,
                 trial: None,
                 probes: None,
@@ -264,6 +275,7 @@ impl Peers {
             self.end_detour(peer, path, cause);
         }
         debug_assert_eq!(path.route.relay, path.rule.relay());
+        self.update_state(peer, |state| state.do_probes_pass = path.rule.do_probes_pass());
         self.explain_no_detour(peer, path, &evidence);
         if path.route.relay.is_some() && path.channel.is_none() {
             self.open_channel(peer, path);
@@ -301,7 +313,7 @@ impl Peers {
             is_disconnected: state.is_disconnected,
             silence_limit: state.silence_limit(),
             is_relay_excluded: relay.is_some_and(|relay| {
-                self.state(relay).is_detoured() || !self.may_relay(self.own(), relay, peer)
+                self.state(relay).needs_detour() || !self.may_relay(self.own(), relay, peer)
             }),
             is_relay_cut_off: relay.is_some_and(|relay| {
                 let state = self.state(relay);
@@ -362,7 +374,7 @@ impl Peers {
         self.on_new_path(peer, route.relay.is_some());
         let old = std::mem::replace(&mut path.route, route);
         old.retired.cancel();
-        (path.channel, path.ping_address) = (None, None);
+        (path.channel, path.direct_address) = (None, None);
         self.renew_forwarding(peer);
         for lane in USUAL_LANES {
             drop(self.open_lane(peer, lane));

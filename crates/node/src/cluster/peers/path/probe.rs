@@ -21,6 +21,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection on which the peer has answered.
 pub(super) struct Probe {
+    address: String,
     requests: mpsc::Sender<Frame>,
     replies: Streaming<Frame>,
 }
@@ -58,7 +59,7 @@ impl Peers {
             requests.try_send(frame).map_err(|_| closed())?;
         }
         let replies = Box::pin(client.exchange(ReceiverStream::new(outgoing))).await?.into_inner();
-        let mut probe = Probe { requests, replies };
+        let mut probe = Probe { address, requests, replies };
         probe.reply().await?;
         Ok(probe)
     }
@@ -81,7 +82,7 @@ impl Peers {
                     fastest = fastest.min(sent.elapsed());
                     let round_trip = self.state(peer).direct_distance.so_far().unwrap_or(fastest);
                     let limit = fastest + 2 * round_trip + QUIET_AFTER;
-                    self.on_probe(peer, true);
+                    self.on_probe(peer, Some(&probe.address));
                     sleep_until(sent + PROBE_INTERVAL).await;
                     sent = Instant::now();
                     let reply =
@@ -91,7 +92,7 @@ impl Peers {
                     }
                 }
             }
-            self.on_probe(peer, false);
+            self.on_probe(peer, None);
             sleep_until(sent + PROBE_INTERVAL).await;
         }
     }

@@ -16,6 +16,8 @@ use crate::host::config::Detours;
 pub(super) struct Candidate {
     pub(super) node: NodeId,
     pub(super) region: String,
+    /// The link to it has a detour, whose probes pass.
+    was_just_broken: bool,
     is_in_third_region: bool,
     round_trip: Duration,
 }
@@ -77,6 +79,9 @@ impl Peers {
     }
 
     /// The permitted nodes that reply directly and do not suspect `peer`, the best first. There is at least one.
+    ///
+    /// A tunnel dials its relay directly, so a detour to the relay need not end. Ending it would expose its own traffic
+    /// to a flapping link whenever some other node dies.
     pub(super) fn candidates(&self, peer: NodeId) -> Result<Vec<Candidate>, NoDetour> {
         let config = &self.inner.host.config;
         if config.detours == Detours::Off {
@@ -98,6 +103,7 @@ impl Peers {
             candidates.push(Candidate {
                 node: node.id,
                 region: node.region.clone(),
+                was_just_broken: state.is_detoured(),
                 is_in_third_region: !ends.contains(&&node.region),
                 round_trip: state.round_trip.unwrap_or(Duration::MAX),
             });
@@ -132,7 +138,8 @@ fn excluded_by<'a>(directory: &'a Directory, region: &str) -> Option<&'a str> {
 }
 
 /// Puts the regions of the two ends first, and then the nearest. Within a region, each link has an order of its own, so
-/// that the links between two regions do not all fill the same relay.
+/// that the links between two regions do not all fill the same relay. A link that was just broken may flap, so its end
+/// comes last.
 fn ranked(candidates: &[Candidate], own: NodeId, peer: NodeId) -> Vec<Candidate> {
     let link = (u64::from(own.min(peer).0) << 32) | u64::from(own.max(peer).0);
     let mut ranked = candidates.to_vec();
@@ -140,7 +147,7 @@ fn ranked(candidates: &[Candidate], own: NodeId, peer: NodeId) -> Vec<Candidate>
         let neighbours = candidates.iter().filter(|other| other.region == candidate.region);
         let distance = neighbours.map(|other| other.round_trip).min();
         let lot = xxh3_64_with_seed(&candidate.node.0.to_be_bytes(), link);
-        (candidate.is_in_third_region, distance, lot)
+        (candidate.was_just_broken, candidate.is_in_third_region, distance, lot)
     });
     ranked
 }
@@ -171,6 +178,7 @@ mod tests {
         let candidates = nodes.map(|(node, region, ms)| Candidate {
             node: NodeId(node),
             region: region.into(),
+            was_just_broken: false,
             is_in_third_region: node <= 3,
             round_trip: Duration::from_millis(ms),
         });
@@ -183,5 +191,17 @@ mod tests {
         assert!((7..30).all(|peer| order(6, peer) == order(peer, 6)));
         let orders: BTreeSet<_> = (7..30).map(|peer| order(6, peer)).collect();
         assert_eq!(orders, BTreeSet::from([vec![5, 4, 2, 3, 1], vec![5, 4, 3, 2, 1]]));
+    }
+
+    #[test]
+    fn the_end_of_a_link_that_was_just_broken_comes_last() {
+        let candidates = [(1, true), (2, false)].map(|(node, was_just_broken)| Candidate {
+            node: NodeId(node),
+            region: node.to_string(),
+            was_just_broken,
+            is_in_third_region: !was_just_broken,
+            round_trip: Duration::from_millis(node.into()),
+        });
+        assert_eq!(ranked(&candidates, NodeId(3), NodeId(4))[0].node, NodeId(2));
     }
 }

@@ -67,7 +67,7 @@ pub(super) struct Evidence {
     pub(super) is_disconnected: bool,
     /// The path is silent after this time without a reply.
     pub(super) silence_limit: Duration,
-    /// The relay in use is no longer permitted, or needs a detour itself.
+    /// The relay in use is no longer permitted, or the direct link to it is broken too.
     pub(super) is_relay_excluded: bool,
     /// The relay in use is silent, or suspects the peer.
     pub(super) is_relay_cut_off: bool,
@@ -199,6 +199,11 @@ impl Rule {
 
     pub(super) fn do_probes_fail(&self) -> bool {
         self.probes == Probes::Failing
+    }
+
+    /// Whether a detour only waits for its return.
+    pub(super) fn do_probes_pass(&self) -> bool {
+        matches!(self.probes, Probes::PassingSince(_))
     }
 
     /// Set while the direct path is in use although it is broken.
