@@ -7,8 +7,9 @@
 //! ```
 //!
 //! The node that receives the request is its [`coordinator`], and stores nothing. Any node can [`settle`] a
-//! transaction, and the [`monitor`] decides when. Both use a [`round`] for each step, whose [`delivery`] finds the
-//! leaders, if necessary through a [`relay`]. Each leader serves the step as a [`participant`].
+//! transaction. The [`monitor`] decides when, or at a contended key [`overdue`] does. The coordinator and a settling node
+//! use a [`round`] for each step, whose [`delivery`] finds the leaders, if necessary through a [`relay`]. Each leader
+//! serves the step as a [`participant`].
 
 mod coordinator;
 mod decision;
@@ -16,6 +17,7 @@ mod delivery;
 mod early_finish;
 pub(crate) mod message;
 pub(super) mod monitor;
+pub(super) mod overdue;
 mod part;
 mod participant;
 mod relay;
@@ -32,8 +34,12 @@ use parking_lot::Mutex;
 /// The transactions that this node works on.
 #[derive(Default)]
 pub(crate) struct Transactions {
-    /// The number of attempts that it coordinates.
-    running: Mutex<BTreeMap<OperationId, usize>>,
+    /// The attempts that it coordinates.
+    running: Counts,
+    /// The steps that it sends to a node that does not reply, or for which it finds no leader.
+    stalled: Counts,
+    /// The holders of locks whose coordinators it has just asked.
+    checked: Mutex<BTreeSet<OperationId>>,
     settling: Mutex<BTreeSet<OperationId>>,
     /// The ranges that have failed the last attempt to settle a transaction, with their errors. Empty after a success.
     awaited: Mutex<BTreeMap<OperationId, BTreeMap<RangeId, String>>>,
@@ -52,6 +58,38 @@ impl Transactions {
     }
 
     fn is_running(&self, id: &OperationId) -> bool {
-        self.running.lock().contains_key(id)
+        self.running.contains(id)
+    }
+
+    /// Whether this node runs the transaction, and reaches every leader that it waits for.
+    fn is_proceeding(&self, id: &OperationId) -> bool {
+        self.running.contains(id) && !self.stalled.contains(id)
+    }
+}
+
+/// A number for each transaction.
+#[derive(Default)]
+struct Counts(Mutex<BTreeMap<OperationId, usize>>);
+
+/// Counts a transaction until it is dropped.
+struct Counted<'a>(&'a Counts, OperationId);
+
+impl Counts {
+    fn add(&self, id: OperationId) -> Counted<'_> {
+        *self.0.lock().entry(id).or_default() += 1;
+        Counted(self, id)
+    }
+
+    fn contains(&self, id: &OperationId) -> bool {
+        self.0.lock().contains_key(id)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        let mut counts = self.0.0.lock();
+        if let Some(count @ 2..) = counts.remove(&self.1) {
+            counts.insert(self.1, count - 1);
+        }
     }
 }

@@ -190,6 +190,11 @@ impl LockQueue {
         writes.all(|write| *state.stages[&write.attempt].borrow() != Stage::Proposed)
     }
 
+    /// The arrival of a lock's holder. After an election or a split, it is unknown, but precedes the holder's vote.
+    pub(crate) fn arrival_of(&self, holder: OperationId, voted: Timestamp) -> Timestamp {
+        self.state.lock().holders.get(&holder).copied().unwrap_or(voted)
+    }
+
     fn wake(&self) {
         self.finishing.send_modify(|_| {});
     }
@@ -268,12 +273,10 @@ impl Place<'_> {
         (meets_reservation || !holders.is_empty()).then_some(Blocker::Holders(holders))
     }
 
-    /// Whether the holder of a lock may be younger than this write. After an election or a split, its rank is
-    /// unknown, but it has arrived before its vote.
+    /// Whether the holder of a lock may be younger than this write.
     pub(crate) fn may_precede(&self, holder: OperationId, voted: Timestamp) -> bool {
         let Ticket { arrival, attempt: (id, _) } = self.ticket;
-        let holder_arrival = self.queue.state.lock().holders.get(&holder).copied().unwrap_or(voted);
-        (arrival, id) <= (holder_arrival, holder)
+        (arrival, id) <= (self.queue.arrival_of(holder, voted), holder)
     }
 
     /// Finds the nearest conflicting write ahead. So a released lock wakes one Prepare, and not all.

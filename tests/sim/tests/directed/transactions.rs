@@ -7,6 +7,7 @@ mod hot_counter;
 mod retries;
 mod room;
 mod spans;
+mod stalls;
 mod walks;
 
 use std::time::Duration;

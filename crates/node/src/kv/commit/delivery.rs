@@ -24,7 +24,7 @@ const BACKOFF: Backoff = Backoff {
     growth_percent: 100,
 };
 /// How often a call checks whether its receiver can still serve it.
-pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The way of a call to its receiver.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +70,11 @@ pub(super) fn deliver(
                 if let Some(error) = quorum::missing_by_record(&kv.cluster, &range) {
                     break error;
                 }
-                sleep_until(until.min(Instant::now() + choice.end_round(BACKOFF))).await;
+                let pause = choice.end_round(BACKOFF);
+                // The shorter pauses cover the transfer of a leadership.
+                let _stalled =
+                    (pause == BACKOFF.longest).then(|| kv.transactions.stalled.add(call.header.id));
+                sleep_until(until.min(Instant::now() + pause)).await;
                 replied.clear();
                 continue;
             };
@@ -148,6 +152,9 @@ async fn attempt(
         || leader_of(here).is_some_and(|leader| leader != node && Some(leader) != known);
     let lost = async {
         while kv.cluster.is_reachable(first_hop) && !has_new_leader() {
+            // A node whose own requests still arrive stays reachable for much longer.
+            let is_silent = !kv.cluster.peers.replies(first_hop);
+            let _stalled = is_silent.then(|| kv.transactions.stalled.add(call.header.id));
             sleep(CHECK_EVERY).await;
         }
     };
@@ -181,6 +188,13 @@ async fn applied_here(kv: &Kv, call: &Call, here: Option<&Replica>) -> Option<Vo
 
 fn leader_of(here: Option<&Replica>) -> Option<NodeId> {
     Some(here?.group.leadership().leader?.node)
+}
+
+/// Resolves when a node is no longer reachable.
+pub(super) async fn until_unreachable(kv: &Kv, node: NodeId) {
+    while kv.cluster.is_reachable(node) {
+        sleep(CHECK_EVERY).await;
+    }
 }
 
 pub(super) fn no_reply(node: NodeId) -> Error {

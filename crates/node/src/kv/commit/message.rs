@@ -35,6 +35,9 @@ pub(super) enum Message {
     Relay { target: NodeId, message: Vec<u8> },
     /// A step and its [suffix](Step::suffix), from feature level 7 on.
     StepWithSuffix(Box<Call>, Vec<u8>),
+    /// Like `IsRunning`, but the coordinator must also reach every leader that it waits for. The receiver must have
+    /// feature level 9.
+    IsProceeding(OperationId),
 }
 
 impl Message {
@@ -152,6 +155,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
             encode(&serve(kv, &call).await)
         }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
+        Message::IsProceeding(id) => encode(&Ok::<_, Error>(kv.transactions.is_proceeding(&id))),
         Message::Relay { target, message } => {
             let response = relay::forward(kv, target, message.into()).await;
             response.unwrap_or_else(|error| encode(&Err::<(), _>(error)))

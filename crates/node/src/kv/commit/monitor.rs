@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::Record;
-use latitude_types::OperationId;
+use latitude_types::{NodeId, OperationId};
 use tokio::time::{Instant, timeout};
 
 use super::coordinator::PREPARE_MAX;
+use super::delivery::until_unreachable;
 use super::message::{self, Message};
 use super::settle;
 use crate::kv::Kv;
@@ -64,12 +65,19 @@ async fn settle_if_abandoned(kv: Arc<Kv>, record: Arc<Record>) {
     let is_running = if kv.cluster.node() == Ok(coordinator) {
         kv.transactions.is_running(&record.id)
     } else {
-        let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
-        let response = message::send::<bool>(&kv, coordinator, Message::IsRunning(record.id));
-        kv.cluster.is_reachable(coordinator)
-            && matches!(timeout(limit, response).await, Ok(Ok(true)))
+        confirms(&kv, coordinator, Message::IsRunning(record.id)).await
     };
     if !is_running {
         settle::start(&kv, &record);
+    }
+}
+
+/// Whether a coordinator on another node replies with a yes in time.
+pub(super) async fn confirms(kv: &Kv, coordinator: NodeId, question: Message) -> bool {
+    let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
+    tokio::select! {
+        biased;
+        () = until_unreachable(kv, coordinator) => false,
+        response = timeout(limit, message::send::<bool>(kv, coordinator, question)) => matches!(response, Ok(Ok(true))),
     }
 }

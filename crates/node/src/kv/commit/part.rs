@@ -16,7 +16,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    fn new(keyspace: KeyspaceId, mut keys: Vec<Key>, spans: SpanSet) -> Self {
+    pub(super) fn new(keyspace: KeyspaceId, mut keys: Vec<Key>, spans: SpanSet) -> Self {
         keys.extend(spans.iter().map(first_key));
         keys.sort_unstable();
         keys.dedup();

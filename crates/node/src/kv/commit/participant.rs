@@ -74,9 +74,13 @@ impl Serving<'_> {
         // A walk must not use up the time that a step may wait for locks and folds.
         let started = if walk.is_some() { Instant::now() } else { self.started };
         let queued = Serving { started, ..*self };
-        let mut written = if matches!(call.step, Step::Prepare(_)) {
+        let mut written = if let Step::Prepare(prepare) = &call.step {
             self.add_deltas_of_keys(&mut operation.must_fold);
-            queued.prepare_in_turn(operation, walk, call.header.clock).await?
+            tokio::select! {
+                biased;
+                written = queued.prepare_in_turn(operation, walk, call.header.clock) => written?,
+                never = self.vote_no_if_stalled(call, prepare) => match never {},
+            }
         } else {
             queued.write_in_turn(operation, walk).await?
         };

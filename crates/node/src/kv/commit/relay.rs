@@ -9,9 +9,8 @@ use bytes::Bytes;
 use latitude_directory::RangeRecord;
 use latitude_range::Step;
 use latitude_types::{Error, NodeId, Reason};
-use tokio::time::sleep;
 
-use super::delivery::{CHECK_EVERY, no_reply};
+use super::delivery::{no_reply, until_unreachable};
 use crate::kv::Kv;
 
 /// The reachable nodes that do not report `target` as silent, nearest first.
@@ -54,14 +53,9 @@ pub(super) async fn forward(kv: &Kv, target: NodeId, message: Bytes) -> Result<B
     if !kv.cluster.is_reachable(target) {
         return Err(Error::new(Reason::Unreachable, format!("{target} is unreachable")));
     }
-    let lost = async {
-        while kv.cluster.is_reachable(target) {
-            sleep(CHECK_EVERY).await;
-        }
-    };
     tokio::select! {
         biased;
         response = kv.cluster.peers.transaction(target, message) => response,
-        () = lost => Err(no_reply(target)),
+        () = until_unreachable(kv, target) => Err(no_reply(target)),
     }
 }

@@ -1,6 +1,7 @@
 //! Proposes a write in its [turn](crate::replica::lock_queue) at the locks of transactions.
 //!
-//! A write that waits for a younger transaction settles it. So the oldest transaction of a cycle always proceeds.
+//! A write that waits for a younger transaction settles it. So the oldest transaction of a cycle always proceeds. It
+//! settles an older one only if that is [overdue](crate::kv::commit::overdue).
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::host::stages;
-use crate::kv::commit::settle;
+use crate::kv::commit::{overdue, settle};
 use crate::kv::deadlines::Wait;
 use crate::kv::own_writes::WAIT_MAX;
 use crate::kv::serve::{Serving, internal};
@@ -170,7 +171,7 @@ impl Serving<'_> {
                         kv.host.metrics.lock_waits.inc();
                     }
                     if let Blocker::Holders(holders) = &blocker {
-                        self.settle_younger(place, holders, &locks);
+                        self.settle_holders(place, holders, &locks);
                     }
                     let _waiting = stages::Stage::Dependency.begin();
                     tokio::select! {
@@ -252,10 +253,13 @@ impl Serving<'_> {
         (!holders.is_empty()).then_some(Blocker::Holders(holders))
     }
 
-    fn settle_younger(&self, waiter: &Place<'_>, holders: &BTreeSet<OperationId>, locks: &Locks) {
-        let records = holders.iter().filter_map(|holder| locks.record(holder));
-        for record in records.filter(|record| waiter.may_precede(record.id, record.voted.time)) {
-            settle::start(self.kv, record);
+    fn settle_holders(&self, waiter: &Place<'_>, holders: &BTreeSet<OperationId>, locks: &Locks) {
+        for record in holders.iter().filter_map(|holder| locks.record(holder)) {
+            if waiter.may_precede(record.id, record.voted.time) {
+                settle::start(self.kv, record);
+            } else {
+                overdue::settle_if_stalled(self.kv, self.handle, record);
+            }
         }
     }
 
