@@ -23,6 +23,7 @@ pub(crate) mod stages;
 pub(crate) mod syncs;
 pub(crate) mod tasks;
 pub(crate) mod throttle;
+pub(crate) mod turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,6 +46,7 @@ use self::ports::{CpuMeter, StallMeter};
 use self::settings::RuntimeSettings;
 use self::tasks::Tasks;
 use self::throttle::Throttle;
+use self::turns::Turns;
 
 /// The resources and the life cycle of one node.
 pub(crate) struct Host {
@@ -70,6 +72,8 @@ pub(crate) struct Host {
     pub(crate) draining: AtomicBool,
     pub(crate) disk: disk::Shortages,
     pub(crate) throttle: Throttle,
+    /// The large replies and events that wait to be encoded as JSON.
+    pub(crate) encodings: Turns,
     pub(crate) cpu: Mutex<CpuWindow>,
     pub(crate) stalls: Box<dyn StallMeter>,
 }

@@ -47,6 +47,7 @@ use crate::host::settings::RuntimeSettings;
 use crate::host::syncs::TimedFlush;
 use crate::host::tasks::{Tasks, spawn_detached};
 use crate::host::throttle::Throttle;
+use crate::host::turns::Turns;
 use crate::kv::Kv;
 use crate::replica::Replicas;
 use crate::streams::{LocalWatermarks, Streams};
@@ -176,6 +177,7 @@ impl Node {
             draining: AtomicBool::new(false),
             disk: Shortages::default(),
             throttle: Throttle::default(),
+            encodings: Turns::default(),
             cpu: Mutex::default(),
             stalls,
         });
