@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
 //! | firewall (one direction) | none, but that host's attempts to connect hang |
+//! | refusal (one direction) | none, but that host's new connections are reset, as by a proxy |
 //! | dropped large packets (both directions) | lost from the first write above [`PACKET_MAX`] on, for each connection |
 //! | hold (both directions) | delivered all at once when the last hold ends |
 //! | delay (one direction, of all lanes or one) | delivered later, in order |
@@ -41,6 +42,8 @@ struct State {
     cuts: BTreeMap<Direction, u32>,
     /// The directions in which no connection can be opened.
     firewalls: BTreeSet<Direction>,
+    /// The directions in which new connections are reset.
+    refusals: BTreeSet<Direction>,
     /// The links that drop large packets, by their ends in order.
     small_packets_only: BTreeSet<Direction>,
     /// The number of holds of each link, by its ends in order.
@@ -96,11 +99,21 @@ impl Links {
     }
 
     pub(crate) fn remove_firewalls(&self) {
-        self.lock().firewalls.clear();
+        let mut state = self.lock();
+        state.firewalls.clear();
+        state.refusals.clear();
     }
 
     pub(crate) fn has_firewall(&self, from: &Host, to: &str) -> bool {
         self.lock().firewalls.contains(&(Arc::clone(from), to.into()))
+    }
+
+    pub(crate) fn add_refusal(&self, from: &Host, to: &Host) {
+        self.lock().refusals.insert((Arc::clone(from), Arc::clone(to)));
+    }
+
+    pub(crate) fn refuses(&self, from: &Host, to: &str) -> bool {
+        self.lock().refusals.contains(&(Arc::clone(from), to.into()))
     }
 
     pub(crate) fn drop_large_packets(&self, a: &Host, b: &Host) {

@@ -66,6 +66,9 @@ impl SimNet {
         loop {
             self.trace.record(Kind::Dialled, &self.host, &peer, b"");
             match TcpStream::connect(address.clone()).await {
+                _ if self.links.refuses(&self.host, name) => {
+                    return Err(io::ErrorKind::ConnectionReset.into());
+                }
                 Ok(stream) => {
                     let port = stream.local_addr()?.port();
                     let wire = (Arc::clone(&self.host), port);

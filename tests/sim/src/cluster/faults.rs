@@ -169,6 +169,13 @@ impl Cluster {
         self.links.add_firewall(&from, &to);
     }
 
+    /// Resets the new connections from one node to another, as a proxy does that cannot reach its target.
+    pub fn refuse_connections(&mut self, from: u32, to: u32) {
+        let (from, to) = (self.host(from), self.host(to));
+        self.fault("refuse", json!({ "from": &*from, "to": &*to }));
+        self.links.add_refusal(&from, &to);
+    }
+
     /// Lets all nodes connect again.
     pub fn remove_firewalls(&mut self) {
         self.fault("no firewall", json!({}));
