@@ -46,7 +46,7 @@ pub(crate) struct Compactor {
 
 struct State {
     freed: Freed,
-    /// Whether `freed` has changed since the last round, or that round lacked disk space.
+    /// Whether `freed` has changed since the last round, or that round lacked disk space or inodes.
     needs_round: bool,
     is_saved: bool,
     burst: Burst,
@@ -196,10 +196,11 @@ impl Compactor {
             }
             // A compaction that fills the disk stops all writes.
             let output = cost.saturating_sub(freed).min(Options::COMPACTION_BYTES_MAX);
-            if free < output + self.memtable_bytes {
+            let has_space = free >= output + self.memtable_bytes;
+            let Some(_loan) = has_space.then(|| self.store.reserve.lend()).flatten() else {
                 self.state.lock().needs_round = true;
                 continue;
-            }
+            };
             self.change(|freed| freed.clear(first, last));
             db.compact_range_cf(family(db, Column::Base), Some(first), Some(last));
         }

@@ -214,6 +214,12 @@ pub(crate) fn is_wal_incomplete(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL")
 }
 
+/// Whether the disk had no room for a new file, as opposed to more bytes in an open one.
+pub(crate) fn lacks_inode(error: &Error) -> bool {
+    // RocksDB's C interface passes only text: that of `PosixFileSystem::OpenWritableFile`.
+    error.kind == Kind::Full && error.message.contains("While open a file for appending")
+}
+
 pub(crate) fn convert(error: &rocksdb::Error) -> Error {
     Error::new(kind_of(error.kind(), error.as_ref()), format!("RocksDB: {error}"))
 }

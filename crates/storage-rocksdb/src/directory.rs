@@ -125,6 +125,11 @@ impl Directory {
         Ok((used + stat.f_bavail).saturating_mul(stat.f_frsize))
     }
 
+    /// The free inodes of the file system, if it reports them.
+    pub(crate) fn free_inodes(&self) -> Result<Option<u64>> {
+        self.file_system().map(|stat| free_inodes(stat.f_files, stat.f_favail))
+    }
+
     fn file_system(&self) -> Result<rustix::fs::StatVfs> {
         rustix::fs::fstatvfs(&self.handle)
             .map_err(|e| io_error(&self.path, "cannot be checked for free space", &e.into()))
@@ -146,6 +151,11 @@ impl Directory {
         fs::rename(new, self.path.join(IDENTITY))?;
         self.handle.sync_all()
     }
+}
+
+/// Interprets the inode counts of a file system. One without a limit reports a total of 0, or -1 free inodes.
+pub(crate) fn free_inodes(total: u64, free: u64) -> Option<u64> {
+    (total > 0 && i64::try_from(free).is_ok()).then_some(free)
 }
 
 fn create_directory(path: &Path) -> io::Result<()> {
@@ -274,6 +284,14 @@ mod tests {
         let directory = Directory::open(&path).unwrap();
         let free = directory.free_space().unwrap();
         assert!(free > 0 && directory.total_space().unwrap() >= free);
+    }
+
+    #[test]
+    fn a_file_system_without_a_limit_has_no_count_of_free_inodes() {
+        assert_eq!(free_inodes(0, 0), None);
+        assert_eq!(free_inodes(400, u64::MAX), None);
+        assert_eq!(free_inodes(400, 0), Some(0));
+        assert_eq!(free_inodes(1 << 40, 1 << 39), Some(1 << 39));
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(crate) use self::segment::{Segment, Segments};
 use self::window::Window;
 use self::writer::Writer;
 use crate::directory::io_error;
+use crate::reserve::Reserve;
 use crate::status::Status;
 
 /// This many bytes of written records stay in memory, because deltas are sent to other nodes right after
@@ -120,6 +121,7 @@ impl Journal {
         end: Position,
         segment_bytes: u64,
         status: Arc<Status>,
+        reserve: Arc<Reserve>,
     ) -> Result<Self> {
         let directory = File::open(&path).map_err(|e| io_error(&path, "cannot be opened", &e))?;
         Ok(Self {
@@ -129,7 +131,7 @@ impl Journal {
             tail: Mutex::new(Tail { end, ..Tail::default() }),
             window: Window::new(COPIES_MAX * segment_bytes),
             segments: Mutex::new(segments),
-            writer: Mutex::new(Writer::new(directory)),
+            writer: Mutex::new(Writer::new(directory, reserve)),
             durable: AtomicU64::new(end.sequence),
         })
     }

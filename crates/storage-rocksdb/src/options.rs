@@ -50,6 +50,8 @@ pub struct Options {
     pub staged_file_bytes: u64,
     /// The maximum number of files that RocksDB keeps open; `None`: no limit.
     pub open_files_max: Option<u32>,
+    /// The number of empty files that the store keeps for a disk without inodes.
+    pub reserve_files: u64,
 }
 
 impl Default for Options {
@@ -68,6 +70,7 @@ impl Default for Options {
             read_threads: 16,
             staged_file_bytes: 64 * MIB as u64,
             open_files_max: None,
+            reserve_files: 96,
         }
     }
 }
@@ -85,6 +88,16 @@ impl Options {
     /// follows the size of the flushed files. It holds at least one file, and fits into one compaction.
     pub(crate) fn first_level_bytes(&self) -> u64 {
         (8 * self.write_buffer_bytes as u64).clamp(64 * MIB as u64, Self::COMPACTION_BYTES_MAX)
+    }
+
+    /// The size at which RocksDB flushes a column's memtable.
+    pub(crate) fn memtable_bytes(&self, column: Column) -> usize {
+        match column {
+            Column::Log | Column::Base => self.write_buffer_bytes,
+            Column::Overlay | Column::Stream => self.write_buffer_bytes / 2,
+            // Each key with a TTL has a row here, and a full memtable flushes all columns.
+            Column::Node => self.write_buffer_bytes / 4,
+        }
     }
 
     /// RocksDB's options for the whole database.
@@ -124,9 +137,7 @@ impl Options {
 
     /// RocksDB's options for the checkpoint's column family.
     pub(crate) fn checkpoints(&self) -> rocksdb::Options {
-        let mut options = self.column(Column::Node, &Cache::new_lru_cache(MIB));
-        options.set_write_buffer_size(self.write_buffer_bytes / 4);
-        options
+        self.column(Column::Node, &Cache::new_lru_cache(MIB))
     }
 
     /// RocksDB's options for each column.
@@ -185,12 +196,7 @@ impl Options {
             options.set_memtable_whole_key_filtering(true);
             options.set_memtable_prefix_bloom_ratio(0.02);
         }
-        options.set_write_buffer_size(match column {
-            Column::Log | Column::Base => self.write_buffer_bytes,
-            Column::Overlay | Column::Stream => self.write_buffer_bytes / 2,
-            // Each key with a TTL has a row here, and a full memtable flushes all columns.
-            Column::Node => self.write_buffer_bytes / 4,
-        });
+        options.set_write_buffer_size(self.memtable_bytes(column));
         options.set_max_bytes_for_level_base(self.first_level_bytes());
         options.set_max_compaction_bytes(Self::COMPACTION_BYTES_MAX);
         set_stall_limits(&mut options);

@@ -42,7 +42,9 @@ pub(crate) fn start_compaction(
 ) -> Option<JoinHandle<()>> {
     let compact = move || {
         // An earlier compaction would copy the rows for those snapshots.
-        if wait_for_snapshots(&store, deleted_at, u64::MAX) {
+        if wait_for_snapshots(&store, deleted_at, u64::MAX)
+            && let Some(_loan) = store.reserve.lend()
+        {
             store.db.compact_range_cf(
                 family(&store.db, column),
                 Some(&span.start),

@@ -22,6 +22,7 @@ use crate::excision::convert_opening;
 use crate::journal::{Journal, Location, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
+use crate::reserve::Reserve;
 use crate::store::Store;
 use crate::{Options, completeness};
 
@@ -38,6 +39,8 @@ pub(crate) struct Opened {
 
 pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let synced = completeness::check(&directory, options)?;
+    let reserve = Arc::new(Reserve::open(directory.path(), options.reserve_files)?);
+    reserve.release_for_start();
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
     // Evict the blocks of files that were compacted away, or the cache would fill up even with little data.
@@ -82,9 +85,11 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         start,
         options.segment_bytes,
         Arc::clone(&status),
+        Arc::clone(&reserve),
     )?;
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
-    let store = Store::new(db, journal, status, directory, Buffer::new(options.row_buffer_bytes));
+    let buffer = Buffer::new(options.row_buffer_bytes);
+    let store = Store::new(db, journal, status, directory, buffer, reserve);
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
 }
 

@@ -116,7 +116,10 @@ impl StagingArea {
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
             // A buffered row would hide the set's rows, and later overwrite them.
-            let result = store.drain().and_then(|()| ingest(&store.db, &directory, &links));
+            let result = store.drain().and_then(|()| {
+                let _loan = store.reserve.lend();
+                ingest(&store.db, &directory, &links)
+            });
             // Every retry would read the same table, and only a closed store can remove it.
             if let Err(error) = &result
                 && blamed_table(&store.db, &error.message).is_some()

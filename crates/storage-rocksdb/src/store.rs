@@ -12,12 +12,13 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Error, Kind, Result};
 use parking_lot::Mutex;
-use rocksdb::{DB, ErrorKind, WriteBatch};
+use rocksdb::{DB, ErrorKind, WriteBatch, properties};
 
 use crate::buffer::{BatchRows, Buffer, Generation};
 use crate::database::{self, Conversion, convert};
 use crate::directory::Directory;
 use crate::journal::{Draft, Journal, Pointer, Prepared, Stored};
+use crate::reserve::Reserve;
 use crate::status::Status;
 use crate::{Wait, checkpoint};
 
@@ -41,6 +42,7 @@ pub(crate) struct Store {
     pub(crate) journal: Arc<Journal>,
     pub(crate) status: Arc<Status>,
     pub(crate) buffer: Buffer,
+    pub(crate) reserve: Arc<Reserve>,
     /// The write lock, which gives the batches their order.
     order: Mutex<()>,
     /// Held for each write to RocksDB, also while it is stalled. Lock it before `order`.
@@ -65,12 +67,14 @@ impl Store {
         status: Arc<Status>,
         directory: Directory,
         buffer: Buffer,
+        reserve: Arc<Reserve>,
     ) -> Self {
         Self {
             db,
             journal,
             status,
             buffer,
+            reserve,
             order: Mutex::new(()),
             turn: Mutex::new(()),
             is_full: AtomicBool::new(false),
@@ -196,6 +200,18 @@ impl Store {
         self.journal.sync(sequence).map(|()| sequence)
     }
 
+    /// Whether RocksDB runs a flush or a compaction, or has one to start or to retry.
+    pub(crate) fn is_busy(&self) -> bool {
+        let jobs = [
+            properties::NUM_IMMUTABLE_MEM_TABLE,
+            properties::COMPACTION_PENDING,
+            properties::NUM_RUNNING_COMPACTIONS,
+        ];
+        let has = |family, job| matches!(self.db.property_int_value_cf(family, job), Ok(Some(1..)));
+        self.is_stalled.load(Ordering::Relaxed)
+            || database::families(&self.db).any(|family| jobs.iter().any(|job| has(family, *job)))
+    }
+
     /// Runs `write` while no other write to RocksDB runs. During a write stall, retries it through `wait`.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     fn in_turn<T>(
@@ -242,6 +258,10 @@ impl Store {
             Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(None),
             Err(error) => convert(&error),
         };
+        if database::lacks_inode(&error) {
+            // RocksDB retries its flush, and the reserve frees inodes for it. The journal still has space.
+            return Ok(None);
+        }
         if error.kind != Kind::Full {
             return Err(self.status.fail(error));
         }

@@ -6,6 +6,8 @@ mod completeness;
 mod crash;
 mod excision;
 mod files;
+#[cfg(target_os = "linux")]
+mod inodes;
 mod kept_logs;
 mod migration;
 mod mirror;

@@ -8,8 +8,10 @@ use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::{Record, Segment};
+use crate::reserve::Reserve;
 
 /// Writes are padded to a multiple of this. The kernel would first read a block that is only partly
 /// overwritten.
@@ -22,13 +24,14 @@ pub(super) struct Writer {
     directory: File,
     /// Files that no row and no reader needs.
     pub(super) spares: Vec<PathBuf>,
+    reserve: Arc<Reserve>,
     /// The length of the last segment's file.
     len: u64,
 }
 
 impl Writer {
-    pub(super) fn new(directory: File) -> Self {
-        Self { directory, spares: Vec::new(), len: 0 }
+    pub(super) fn new(directory: File, reserve: Arc<Reserve>) -> Self {
+        Self { directory, spares: Vec::new(), reserve, len: 0 }
     }
 
     /// Makes adjacent records of a segment durable.
@@ -58,13 +61,15 @@ impl Writer {
             // After a failure the segment gets a new file.
             let _ = fs::rename(spare, &segment.path);
         }
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(&segment.path)?;
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = match options.open(&segment.path) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                self.reserve.move_file_to(&segment.path).map_err(|_| error)?;
+                options.open(&segment.path)?
+            }
+            opened => opened?,
+        };
         self.len = file.metadata()?.len();
         self.directory.sync_all()?;
         Ok(segment.file.get_or_init(|| file))

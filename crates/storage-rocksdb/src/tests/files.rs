@@ -37,6 +37,7 @@ pub(super) fn open_with_buffer(path: &Path, row_buffer_bytes: usize) -> Result<R
         segment_bytes: SEGMENT_BYTES,
         journal_bytes_max: SEGMENTS_MAX * SEGMENT_BYTES,
         kept_segments_max: 0,
+        reserve_files: 0,
         ..Options::default()
     };
     let mut engine = RocksEngine::open_or_create(path, STORE, &options)?;

@@ -64,6 +64,33 @@ fn a_full_disk_rejects_writes_and_serves_reads_until_space_is_freed() {
 }
 
 #[test]
+fn a_disk_without_inodes_is_full_from_its_floor_until_twice_that_is_free() {
+    let mut cluster = cluster(6);
+    for (inodes, is_full) in [(64, false), (63, true), (127, true), (128, false)] {
+        for node in cluster.nodes() {
+            cluster.set_free_inodes(node, Some(inodes));
+        }
+        cluster.run_for(Duration::from_millis(1_500)).unwrap();
+        let (written, status) = cluster
+            .run_client(WITHIN, |host| async move {
+                let keyspace = host.client.keyspace("default").with_level(Level::Strict);
+                keyspace.delete("k").await.expect("deletes are accepted");
+                let written = keyspace.with_timeout(Duration::from_secs(2)).put("k", "v").await;
+                assert_eq!(get(&host.client, "k").await.is_some(), written.is_ok());
+                (written.map(drop), host.client.admin().status().await.expect("the node replies"))
+            })
+            .unwrap();
+        let problems = status.health.expect("the node is in a cluster").problems;
+        let is_named = problems.iter().any(|problem| problem == "n1, n2, n3 are short of inodes");
+        assert_eq!((written.is_err(), is_named), (is_full, is_full), "{inodes}: {problems:?}");
+        if let Err(error) = written {
+            assert!(error.reason == Reason::DiskFull && !error.may_have_applied(), "{error}");
+            assert!(error.to_string().contains("short of inodes"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_node_whose_sync_fails_stops_and_the_others_lose_nothing() {
     let mut cluster = cluster(4);
     let before =

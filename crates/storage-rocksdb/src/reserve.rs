@@ -1,0 +1,188 @@
+//! A reserve of empty files, whose inodes let the store continue on a disk that has no others.
+//!
+//! ```text
+//!   reserve/ ── rename ──▶ a segment of the journal
+//!       │ ▲
+//!       │ └──── refill, once RocksDB needs no files ────┐
+//!       └────── delete, just before it needs some ──▶ free inodes ──▶ flushes, compactions, a start
+//! ```
+//!
+//! RocksDB creates its files itself, so their inodes must be free for a moment. The program that has used up the others
+//! may take these too. So they are freed as late as possible, and only if a first one stays free.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_storage::Result;
+use parking_lot::Mutex;
+
+use crate::directory::{free_inodes, io_error};
+use crate::store::Store;
+use crate::ticker::Ticker;
+
+pub(crate) const NAME: &str = "reserve";
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The files of a flush: a table for each column family, and a new manifest with its pointer.
+const FLUSH_FILES: u64 = 8;
+/// The files of a flush and a compaction that run at the same time.
+const LOAN_FILES: u64 = 2 * FLUSH_FILES;
+/// One part in this many of the reserve is never lent. It stays for the journal and the next start.
+const KEPT_DIVISOR: u64 = 4;
+/// The first freed inode must stay free for this long.
+const PROBE: Duration = Duration::from_millis(20);
+/// After another program has taken that inode, none is freed for this many rounds.
+const PAUSED_ROUNDS: u32 = 40;
+
+pub(crate) struct Reserve {
+    path: PathBuf,
+    /// The store's directory, for the statistics of its file system.
+    store: File,
+    /// The number of files in a complete reserve.
+    size: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of files. Their names are the numbers below it.
+    held: u64,
+    loans: u32,
+    paused_rounds: u32,
+}
+
+/// The reserve leaves some inodes free until this is dropped.
+pub(crate) struct Loan<'a>(&'a Reserve);
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().loans -= 1;
+    }
+}
+
+impl Reserve {
+    /// Finds the reserve of the store in a directory. Changes no file.
+    pub(crate) fn open(store: &Path, size: u64) -> Result<Self> {
+        let handle = File::open(store).map_err(|e| io_error(store, "cannot be opened", &e))?;
+        let reserve = Self { path: store.join(NAME), store: handle, size, state: Mutex::default() };
+        let held = (0..size).take_while(|number| reserve.file(*number).exists()).count();
+        reserve.state.lock().held = held as u64;
+        Ok(reserve)
+    }
+
+    /// The number of files that the reserve lacks.
+    pub(crate) fn missing(&self) -> u64 {
+        self.size - self.state.lock().held
+    }
+
+    /// Whether RocksDB's next flush or compaction may need a loan.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.free() < LOAN_FILES
+    }
+
+    /// Frees inodes for a flush or a compaction, if the disk lacks them. `None`: that job would fail.
+    pub(crate) fn lend(&self) -> Option<Loan<'_>> {
+        self.lend_probing(wait_for_other_programs)
+    }
+
+    /// Like [`Self::lend`]. On a disk without any, `wait` runs after the first inode is freed.
+    pub(crate) fn lend_probing(&self, wait: impl FnOnce()) -> Option<Loan<'_>> {
+        let mut state = self.state.lock();
+        self.release(&mut state, LOAN_FILES, self.size / KEPT_DIVISOR, wait);
+        (self.free() >= FLUSH_FILES).then(|| {
+            state.loans += 1;
+            Loan(self)
+        })
+    }
+
+    /// Frees up to the whole reserve, because the replay of the journal may flush several times.
+    pub(crate) fn release_for_start(&self) {
+        self.release(&mut self.state.lock(), self.size, 0, wait_for_other_programs);
+    }
+
+    /// Moves an empty file to `path`. No other program can take its inode.
+    pub(crate) fn move_file_to(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.held = state.held.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
+        fs::rename(self.file(state.held), path)?;
+        // If a crash brought the old name back, two segments could get the same file.
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// Leaves inodes free while there is a loan or RocksDB `is_busy`, and refills the reserve with all others.
+    pub(crate) fn adjust(&self, is_busy: bool) {
+        let mut state = self.state.lock();
+        state.paused_rounds = state.paused_rounds.saturating_sub(1);
+        let wanted = if is_busy || state.loans > 0 { LOAN_FILES } else { 0 };
+        self.release(&mut state, wanted, self.size / KEPT_DIVISOR, wait_for_other_programs);
+        while state.held < self.size && self.free() > wanted && self.create(state.held).is_ok() {
+            state.held += 1;
+        }
+    }
+
+    /// Deletes files until `wanted` inodes are free, or only `kept` files are left.
+    fn release(&self, state: &mut State, wanted: u64, kept: u64, wait: impl FnOnce()) {
+        let before = self.free();
+        if before >= wanted || state.held <= kept || state.paused_rounds > 0 {
+            return;
+        }
+        // A program that takes each inode at once would have left none.
+        if before == 0 && self.delete_last(state) {
+            wait();
+            if self.free() == 0 {
+                state.paused_rounds = PAUSED_ROUNDS;
+                return;
+            }
+        }
+        for _ in 0..wanted.saturating_sub(self.free()).min(state.held - kept) {
+            self.delete_last(state);
+        }
+    }
+
+    /// Returns whether the file still existed. An operator may have deleted it.
+    fn delete_last(&self, state: &mut State) -> bool {
+        state.held -= 1;
+        fs::remove_file(self.file(state.held)).is_ok()
+    }
+
+    fn create(&self, number: u64) -> io::Result<()> {
+        // Not recursively, which would bring back a deleted store.
+        match DirBuilder::new().mode(0o700).create(&self.path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+        File::options().append(true).create(true).mode(0o600).open(self.file(number)).map(drop)
+    }
+
+    /// The free inodes of the disk; the maximum if they are unknown.
+    fn free(&self) -> u64 {
+        let stat = rustix::fs::fstatvfs(&self.store).ok();
+        stat.and_then(|stat| free_inodes(stat.f_files, stat.f_favail)).unwrap_or(u64::MAX)
+    }
+
+    fn file(&self, number: u64) -> PathBuf {
+        self.path.join(number.to_string())
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+fn wait_for_other_programs() {
+    std::thread::sleep(PROBE);
+}
+
+/// Starts a thread that runs one round per interval. The collector's thread may itself wait for a flush.
+pub(crate) fn start(store: Arc<Store>) -> Result<Ticker> {
+    Ticker::start("storage-reserve", INTERVAL, move |ticks| ticks.for_each(|()| round(&store)))
+}
+
+/// Frees inodes for the flushes and compactions that RocksDB starts or retries by itself, and takes them back later.
+pub(crate) fn round(store: &Store) {
+    let reserve = &store.reserve;
+    // The path of a failed store may belong to another one.
+    if (reserve.is_needed() || reserve.missing() > 0) && store.status.check().is_ok() {
+        reserve.adjust(store.is_busy());
+    }
+}
