@@ -51,6 +51,69 @@ async fn a_restarted_follower_renews_its_lease_but_joins_an_early_election() {
     }
 }
 
+/// Node 1 is dead, and the follower `behind` lacks its last entry. Returns that entry's index.
+async fn without_leader(behind: Option<u32>) -> (Cluster, LeaderToken, u64) {
+    let (mut cluster, token) = distant().await;
+    cluster.applied_everywhere(write(&cluster, token, 1).await).await;
+    behind.into_iter().for_each(|node| cluster.net.isolate(node));
+    let last = write(&cluster, token, 1).await;
+    sleep(2 * ROUND_TRIP).await;
+    cluster.crash(1).await;
+    cluster.net.heal();
+    (cluster, token, last)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longer_log_wins_without_a_comparison_whoever_campaigns() {
+    // The voter that is behind, the early candidates, the winner, its terms, and the half round trips that it needs.
+    for (behind, candidates, winner, terms, halves) in [
+        (None, &[2][..], 2, 1, 2),
+        (None, &[3], 3, 1, 2),
+        (None, &[2, 3], 3, 1, 2),
+        (Some(2), &[2], 3, 2, 3),
+        (Some(2), &[3], 3, 1, 2),
+        (Some(2), &[2, 3], 3, 1, 2),
+        (Some(3), &[2], 2, 1, 2),
+        (Some(3), &[3], 2, 2, 3),
+        (Some(3), &[2, 3], 2, 2, 3),
+    ] {
+        let (cluster, token, last) = without_leader(behind).await;
+        let began = Instant::now();
+        for node in candidates {
+            cluster.group(*node).fail_over(replica(1), false).await.expect("it runs");
+        }
+        let (leader, won) = cluster.leader().await;
+        let took = 2 * began.elapsed().as_millis() / ROUND_TRIP.as_millis();
+        let found = (leader, won.term - token.term, took);
+        assert_eq!(found, (winner, terms, halves), "{behind:?}, {candidates:?}");
+        assert!(rounds_until_applied(&cluster, winner, last + 1).await <= 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_promises_a_lease_does_not_outbid() {
+    let (cluster, token, _) = without_leader(Some(3)).await;
+    cluster.net.promise_lease(2);
+    cluster.group(3).fail_over(replica(1), false).await.expect("it runs");
+    sleep(cluster.settings.heartbeat_interval + 2 * ROUND_TRIP).await;
+    assert_eq!(cluster.group(2).leadership().term, token.term);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_request_that_arrives_after_the_election_deposes_nobody() {
+    let (cluster, token, last) = without_leader(Some(2)).await;
+    cluster.net.set_detour(3, 4 * ROUND_TRIP);
+    cluster.group(2).fail_over(replica(1), false).await.expect("it runs");
+    sleep(ROUND_TRIP / 8).await;
+    cluster.net.set_detour(3, Duration::ZERO);
+    cluster.group(3).fail_over(replica(1), false).await.expect("it runs");
+    let (leader, won) = cluster.leader().await;
+    assert_eq!((leader, won.term), (3, token.term + 1));
+    sleep(8 * ROUND_TRIP).await;
+    assert_eq!(cluster.group(3).leadership().token, Some(won));
+    assert_eq!(cluster.group(2).status().last_index, last + 1);
+}
+
 /// The lease before the restart may have been longer.
 #[tokio::test(start_paused = true)]
 async fn a_silent_replica_does_not_campaign_after_its_renewed_lease() {

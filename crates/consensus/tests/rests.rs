@@ -165,20 +165,3 @@ async fn a_resting_follower_does_not_lag_and_can_become_the_leader() {
     assert_eq!(busy.cluster.leader_other_than(1).await.0, 3);
     assert!(began.elapsed() <= 30 * MS, "{:?}", began.elapsed());
 }
-
-#[tokio::test(start_paused = true)]
-async fn only_the_follower_with_the_longer_log_campaigns_out_of_turn() {
-    for (has_rest_ended, expected) in [(false, Some(replica(2))), (true, Some(replica(1)))] {
-        let Busy { cluster, .. } = Busy::new().await;
-        if has_rest_ended {
-            sleep(2 * PERIOD).await;
-        }
-        cluster.net.isolate(1);
-        for (node, other) in [(3, 2), (2, 3)] {
-            let campaign = cluster.group(node).fail_over_if_ahead(replica(1), replica(other));
-            campaign.await.expect("it runs");
-        }
-        sleep(10 * MS).await;
-        assert_eq!(cluster.group(3).leadership().leader, expected);
-    }
-}

@@ -80,8 +80,8 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "p38-idle-logs-not-compared",
         file: "crates/node/src/control/failover.rs",
-        right: "= outranks_a_voter ||",
-        wrong: "=",
+        right: "outranks_a_voter || has_recent",
+        wrong: "has_recent",
         program: SIM,
         test: "a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover",
     },

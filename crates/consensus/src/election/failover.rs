@@ -1,9 +1,13 @@
 //! Failover: elects a successor for a lost leader without waiting for its lease to expire.
 //!
-//! A voter with a shorter log must not campaign. It cannot win. It can also defeat the voter that could,
-//! because within a term the vote for the higher node id prevails. Logs differ under load: the
-//! [spare](crate::replication::pacing) follower lacks the entries that the leader had batched for it. So the
-//! voters of a range with recent writes first compare their logs, with a pre-vote.
+//! A voter with a shorter log cannot win. It can also defeat the voter that could, because within a term the vote for
+//! the higher node id prevails. Logs differ under load: the [spare](crate::replication::pacing) follower lacks the
+//! entries that the leader had batched for it. There are two remedies:
+//!
+//! - With three voters, only two are left. If the candidate's log is shorter, the other voter *outbids* it: it
+//!   campaigns one term higher. Equal logs cost no extra message.
+//! - With more voters, several could outbid each other. They first compare their logs, with a pre-vote. So must a
+//!   voter whose peer is too old to outbid.
 //!
 //! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost
 //! leader may still serve reads under that lease. So a voter that promises a lease accepts a transfer only
@@ -54,14 +58,26 @@ impl Group {
         begun.map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Campaigns out of turn if this replica's log is longer than that of the `first` voter in line. That voter
-    /// would only pass the election on, half a round trip later. Use it only with three voters: more could compete.
-    pub async fn fail_over_if_ahead(&self, lost: ReplicaId, first: ReplicaId) -> io::Result<()> {
-        let Some((vote, last)) = self.state_under(lost).await? else { return Ok(()) };
-        match self.log_end(first, vote, last).await.is_some_and(|end| end < last) {
-            true => self.fail_over(lost, false).await,
-            false => Ok(()),
+    /// Campaigns one term above the early `candidate` that this voter has just rejected, if only this voter can win.
+    pub(crate) async fn outbid(&self, candidate: Vote, its_last: Option<LogId>) -> io::Result<()> {
+        let voters = self.voters();
+        if voters.len() != 3 || !voters.contains(&self.replica()) || self.promises_lease() {
+            return Ok(());
         }
+        let (vote, last) = self.vote_and_log_end().await?;
+        if last <= its_last || !may_outbid(self.replica(), vote, candidate) {
+            return Ok(());
+        }
+        // Raft campaigns in the term after its vote, so store the candidate's vote first. No reply grants it: Raft
+        // compares the logs of each request, and so rejects a copy of the real one too.
+        let mut request = VoteRequest::<TypeConfig>::new(candidate, last);
+        request.leadership_transfer_from = Some(vote);
+        if self.raft.vote(request).await.map_err(io::Error::other)?.vote_granted {
+            // Raft ignores this if its vote has changed in the meantime.
+            let request = TransferLeaderRequest::new(candidate, self.replica(), last);
+            _ = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// The vote and the end of the log, if this replica still follows `lost` and may take part in an early election.
@@ -69,10 +85,12 @@ impl Group {
         if self.is_silent() || self.promises_lease() {
             return Ok(None);
         }
-        let state =
-            self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
-        let (vote, last) = state.await?;
+        let (vote, last) = self.vote_and_log_end().await?;
         Ok((vote.leader_id.node_id == lost && vote.committed).then_some((vote, last)))
+    }
+
+    async fn vote_and_log_end(&self) -> io::Result<(Vote, Option<LogId>)> {
+        self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned())).await
     }
 
     fn promises_lease(&self) -> bool {
@@ -157,6 +175,44 @@ impl Group {
         async move {
             let Ok(Response::Vote { last, .. }) = reply.await else { return None };
             Some(last.map(LogId::from))
+        }
+    }
+}
+
+/// Whether the voter `own`, which holds `vote`, may outbid a `candidate` with a shorter log.
+fn may_outbid(own: ReplicaId, vote: Vote, candidate: Vote) -> bool {
+    let (held, offered) = (vote.leader_id, candidate.leader_id);
+    if !vote.committed {
+        // A higher campaign, such as this voter's own, defeats the candidate anyway.
+        return held <= offered;
+    }
+    // The leader is the node that the others have lost. A late request must not depose the winner of its own term.
+    held.node_id != own && held.term < offered.term
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::Generation;
+
+    use super::*;
+
+    #[test]
+    fn only_a_follower_of_an_earlier_term_or_a_lower_candidate_outbids() {
+        let replica = |node| ReplicaId { node: NodeId(node), generation: Generation(1) };
+        let vote = |term, node, committed| Vote {
+            leader_id: LeaderId { term, node_id: replica(node) },
+            committed,
+        };
+        for (own, held, outbids) in [
+            (1, vote(4, 3, true), true),
+            (1, vote(4, 1, true), false),
+            (1, vote(5, 1, false), true),
+            (3, vote(5, 3, false), false),
+            (3, vote(5, 1, true), false),
+            (1, vote(6, 3, true), false),
+            (1, vote(6, 1, false), false),
+        ] {
+            assert_eq!(may_outbid(replica(own), held, vote(5, 2, false)), outbids, "{own}: {held}");
         }
     }
 }

@@ -81,7 +81,12 @@ impl Group {
                         request.leadership_transfer_from =
                             Box::pin(group.transferring_leader(request.vote.leader_id)).await;
                     }
-                    Response::from(&raft.vote(request).await.map_err(stopped)?)
+                    let (candidate, its_last) = (request.vote, request.last_log_id);
+                    let reply = raft.vote(request).await.map_err(stopped)?;
+                    if claims_transfer && !reply.vote_granted {
+                        Box::pin(group.outbid(candidate, its_last)).await?;
+                    }
+                    Response::from(&reply)
                 }
                 Request::PreVote(body) => {
                     Response::from(&raft.pre_vote(body.into()).await.map_err(stopped)?)

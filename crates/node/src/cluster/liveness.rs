@@ -3,13 +3,13 @@
 //! | question | evidence | delay | use it to |
 //! | --- | --- | --- | --- |
 //! | Is the peer [live](Cluster::is_live)? | a reply | false after 4 heartbeat intervals | plan, report health, and choose a leader |
-//! | Is it [suspected](Cluster::is_suspect)? | no request and no reply, or it has ended | 0.8 s and 3 round trips | replace a leader early, if most voters agree |
+//! | Is it [suspected](Cluster::is_suspect)? | no request and no reply, or it has ended | 0.8 s and a round trip; more under load | replace a leader early, if most voters agree |
 //! | Is it [reachable](Cluster::is_reachable)? | live and not suspected | the shorter of the two | choose a replica for a request |
-//! | Has it [ended](super::peers::PeerState::has_ended)? | nothing listens at its address | one connection attempt | stop waiting for it |
-//! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early, also behind a proxy |
+//! | Has it [ended](super::peers::PeerState::has_ended)? | its address refuses or resets new connections | one connection attempt | stop waiting for it |
+//! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early |
 //! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
 //! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often, or is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
-//! | Is it [detoured](super::peers::PeerState::is_detoured)? | the connections to it pass through a relay | none | ignore its round trip, and choose no such relay |
+//! | Is it [detoured](super::peers::PeerState::is_detoured)? | the connections to it pass through a relay | none | ignore its round trip, and prefer other relays |
 //! | Is it [lost](Cluster::is_lost)? | not live, and no live peer reaches it; or its store is damaged | a poll of the peers, and the caller's minimum | replace its replicas, forget it, or expire keys without it |
 //! | Is this node [starved](Cluster::is_starved)? | its process stalls far more than its peers | one window of samples | distrust its own timing of replies |
 //!
@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::{Instant, sleep};
 
@@ -114,22 +115,33 @@ impl Cluster {
         interval(&self.host).min(PING_INTERVAL_MAX)
     }
 
-    /// Updates the set of suspected peers, and discards the suspicions that those peers have reported.
-    pub(crate) fn update_suspects(&self, awake_since: Instant) {
-        let Ok(own) = self.node() else { return };
-        let is_suspect = |node: &NodeId| {
-            let state = self.peers.state(*node);
-            let time_limit = state.silence_limit();
+    /// Updates the set of suspected peers, discards the suspicions that those peers have reported, and sends a changed
+    /// set to the others. Returns the next time at which silence alone would add a suspect.
+    pub(crate) fn update_suspects(&self, awake_since: Instant) -> Option<Instant> {
+        let (own, now) = (self.node().ok()?, Instant::now());
+        let suspected_from = |node: NodeId| {
+            let state = self.peers.state(node);
             match state.last_seen() {
-                Some(seen) => seen.max(awake_since).elapsed() > time_limit,
-                // The peer has sent nothing since the start, or its process has ended.
-                None => state.last_reply.is_some() || awake_since.elapsed() > time_limit,
+                Some(seen) => seen.max(awake_since) + state.suspicion_limit(),
+                // Its process has ended.
+                None if state.last_reply.is_some() => now,
+                // It has sent nothing since this node's start.
+                None => awake_since + state.suspicion_limit(),
             }
         };
-        let suspects: BTreeSet<_> = self.other_nodes().into_iter().filter(is_suspect).collect();
+        let peers = self.other_nodes().into_iter().map(|node| (node, suspected_from(node)));
+        let (suspects, trusted): (Vec<_>, Vec<_>) = peers.partition(|(_, from)| *from <= now);
+        let suspects: BTreeSet<_> = suspects.into_iter().map(|(node, _)| node).collect();
+
         let mut silences = self.peers.silences();
+        let has_changed = silences.reported_by(own) != suspects;
         suspects.iter().for_each(|node| silences.forget(*node));
-        silences.report(own, suspects);
+        silences.report(own, suspects.clone());
+        drop(silences);
+        if has_changed && self.catalog.current().enabled_level() >= RELEASE_0_6_LEVEL {
+            trusted.iter().for_each(|(node, _)| self.peers.push_suspects(*node, &suspects));
+        }
+        trusted.into_iter().map(|(_, from)| from).min()
     }
 
     /// The round trip to a peer, unless it has a detour. The Raft timing need not allow for that.
@@ -228,5 +240,5 @@ pub(crate) fn version_unknown(node: NodeId) -> Error {
     Error::new(Reason::Unreachable, message)
 }
 
-/// A peer is suspected after this time plus three round trips without a message. Several pings fit into it.
+/// A peer is suspected after this time without a message, plus at least one round trip. Several pings fit into it.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(800);

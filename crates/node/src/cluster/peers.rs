@@ -36,7 +36,7 @@ use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
 use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::SetOnce;
+use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
 use self::addresses::ReportedAddress;
@@ -97,7 +97,7 @@ pub(crate) struct PeerState {
     last_request: Option<Instant>,
     /// The number of pings that it has answered since then.
     pub(super) pings_since_request: u32,
-    /// The last connection attempt found nothing listening, so its process has ended.
+    /// The last connection attempt found nothing listening, or a proxy with nothing behind it.
     is_refused: bool,
 }
 
@@ -120,7 +120,14 @@ impl PeerState {
         SUSPECT_AFTER + 3 * self.round_trip.unwrap_or_default()
     }
 
-    /// The same for the direct path, also during a detour.
+    /// The time without a message after which it is suspected. Pings do not wait for replies, so the distance counts
+    /// only once. The delay that load adds still counts three times, and so does all of a detour.
+    pub(super) fn suspicion_limit(&self) -> Duration {
+        let distance = self.distance.get().filter(|_| !self.is_detoured()).unwrap_or_default();
+        self.silence_limit().saturating_sub(2 * distance).max(SUSPECT_AFTER)
+    }
+
+    /// The silence limit for the direct path, also during a detour.
     fn direct_silence_limit(&self) -> Duration {
         Self { round_trip: self.direct_distance.so_far().or(self.round_trip), ..*self }
             .silence_limit()
@@ -163,7 +170,7 @@ impl PeerState {
         self.last_reply.max(self.last_request).filter(|_| !self.is_refused)
     }
 
-    /// Whether its process is known to have ended: nothing listens at its address.
+    /// Whether its process is known to have ended: its address refuses or resets new connections.
     pub(crate) fn has_ended(&self) -> bool {
         self.is_refused
     }
@@ -196,6 +203,8 @@ struct Inner {
     /// Throttles the logging of refusals by peers.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Reachability>,
+    /// Notified when a peer ends or returns from its end, or reports other suspects.
+    new_evidence: Notify,
     offsets: Mutex<OffsetQuorum>,
     /// When this node's clock last disagreed with the majority.
     last_disagreement: Mutex<Option<Instant>>,
@@ -231,6 +240,7 @@ impl Peers {
             versions: Mutex::default(),
             refusals: LogThrottle::default(),
             silences: Mutex::default(),
+            new_evidence: Notify::new(),
             offsets: Mutex::default(),
             last_disagreement: Mutex::default(),
             relay_budget: tunnel::budget::Budget::new(
@@ -244,6 +254,11 @@ impl Peers {
     /// The peers that each node suspects to be down.
     pub(crate) fn silences(&self) -> MutexGuard<'_, Reachability> {
         self.inner.silences.lock()
+    }
+
+    /// Resolves once there is news about the end of a peer, or about its suspects. Only one task may wait.
+    pub(crate) async fn new_evidence(&self) {
+        self.inner.new_evidence.notified().await;
     }
 
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
@@ -302,7 +317,13 @@ impl Peers {
     }
 
     fn update_state(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
-        change(self.inner.states.lock().entry(node).or_default());
+        let mut states = self.inner.states.lock();
+        let state = states.entry(node).or_default();
+        let had_ended = state.has_ended();
+        change(state);
+        if state.has_ended() != had_ended {
+            self.inner.new_evidence.notify_one();
+        }
     }
 
     fn on_reply(&self, node: NodeId) {
@@ -414,3 +435,22 @@ pub(crate) const CLOCK_REFUSED: &str = "clock refused: ";
 
 /// The failure of a message that a node with a removed store must neither send nor acknowledge.
 pub(crate) const STORE_REMOVED: &str = "the node's store was deleted or replaced";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspicion_counts_the_distance_once_but_load_and_a_detour_three_times() {
+        let (ms, sent) = (Duration::from_millis, Instant::now());
+        let mut state = PeerState::default();
+        state.observe_ping(sent, sent + ms(100));
+        assert_eq!(state.suspicion_limit(), ms(1_100), "one ping proves no distance");
+        (0..10).for_each(|_| state.observe_ping(sent, sent + ms(100)));
+        assert_eq!(state.suspicion_limit(), ms(900));
+        let loaded = PeerState { round_trip: Some(ms(300)), ..state };
+        assert_eq!(loaded.suspicion_limit(), ms(1_500));
+        let detoured = PeerState { tunnel: Some(TunnelTiming::Measured), ..state };
+        assert_eq!(detoured.suspicion_limit(), ms(1_100));
+    }
+}

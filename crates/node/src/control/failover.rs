@@ -1,7 +1,7 @@
 //! Replaces lost leaders without waiting for their leases to end.
 //!
 //! ```text
-//!   messages ─▶ suspected peers ─┐ exchanged in ping replies
+//!   messages ─▶ suspected peers ─┐ pushed when they change, and repeated in ping replies
 //!   suspicions of other nodes ───┴─▶ most voters suspect the leader? ─▶ the first remaining voter campaigns at once
 //! ```
 //!
@@ -9,19 +9,19 @@
 //! election timeout, which are sized for the longest distance. Raft's timeouts still cover the failures that
 //! this task misses, and ranges in which a voter promises a lease.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use latitude_consensus::Transport;
+use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_types::{RangeId, ReplicaId};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::handle::Replica;
-use crate::replica::{Replicas, quiescence};
+use crate::replica::{Replicas, candidates, quiescence};
 
 /// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
 const LATE: Duration = Duration::from_millis(150);
@@ -29,89 +29,87 @@ const LATE: Duration = Duration::from_millis(150);
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// It waits this much longer for each lost range: the voter before it has many elections to win.
 const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
+/// The line starts again this long after a campaign that has left this voter with the same leader.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// In a range that has been idle this long, the voter with the lowest id does not compare logs: thousands of ranges
 /// may lose their leader at once.
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
+/// For each range, its lost leader and the time from which the voters take their turns.
+type LostLeaders = BTreeMap<RangeId, (ReplicaId, Instant)>;
+
 /// Detects lost leaders until the node stops.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
-    let every = replicas.cluster.ping_interval();
+    let cluster = &replicas.cluster;
     let mut awake_since = Instant::now();
-    let mut lost: BTreeMap<RangeId, (ReplicaId, Instant)> = BTreeMap::new();
+    let mut due = awake_since + cluster.ping_interval();
+    let mut lost = LostLeaders::new();
     loop {
-        let due = Instant::now() + every;
-        sleep(every).await;
-        if due.elapsed() > LATE {
-            awake_since = Instant::now();
+        _ = timeout_at(due, cluster.peers.new_evidence()).await;
+        let now = Instant::now();
+        // `due` was set before the last pass, so this also notices a pause during that pass.
+        if now > due + LATE {
+            awake_since = now;
         }
-        replicas.cluster.update_suspects(awake_since);
+        let tick = now + cluster.ping_interval();
+        due = cluster.update_suspects(awake_since).map_or(tick, |limit| limit.min(tick));
         quiescence::update_liveness(&replicas);
-        if replicas.host.is_draining() {
-            continue;
-        }
-        if replicas.cluster.peers.silences().is_empty() {
+        if replicas.host.is_draining() || cluster.peers.silences().is_empty() {
             lost.clear();
-            continue;
+        } else {
+            replace_lost_leaders(&replicas, &mut lost);
         }
-        let ranges = replicas.awake();
-        lost.retain(|range, _| ranges.binary_search_by_key(range, Replica::id).is_ok());
-        let turn = NEXT_AFTER
-            + NEXT_AFTER_EACH * lost.len() as u32
-            + 2 * replicas.cluster.peers.round_trip_max();
-        let mut campaigns = Vec::new();
-        for handle in &ranges {
-            let leader = lost_leader(&replicas.cluster, handle)
-                .filter(|_| !may_be_leased(&replicas.cluster, handle));
-            let Some(leader) = leader else {
-                lost.remove(&handle.id());
-                continue;
-            };
-            let is_news = lost.get(&handle.id()).is_none_or(|(known, _)| *known != leader);
-            let (known, since) = lost.entry(handle.id()).or_insert((leader, Instant::now()));
-            if *known != leader {
-                (*known, *since) = (leader, Instant::now());
-            }
-            let Some(place) = place_in_line(&replicas, handle) else { continue };
-            if since.elapsed() >= turn * place {
-                // If it fails, Raft's own timeouts find the next leader.
-                *since = Instant::now() + Duration::from_secs(1);
-                campaigns.push(campaign(&replicas.host, handle, leader));
-            } else if is_news && has_recent_writes(&replicas.host, handle) {
-                campaign_if_ahead(&replicas, handle, leader);
-            }
-        }
-        join_all(campaigns).await;
     }
+}
+
+/// Starts a campaign in each range with a lost leader in which this voter's turn has come.
+fn replace_lost_leaders(replicas: &Replicas, lost: &mut LostLeaders) {
+    let Replicas { host, cluster, .. } = replicas;
+    let (ranges, now) = (replicas.awake(), Instant::now());
+    lost.retain(|range, _| ranges.binary_search_by_key(range, Replica::id).is_ok());
+    let turn =
+        NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * cluster.peers.round_trip_max();
+    for handle in ranges {
+        let leader = lost_leader(cluster, &handle).filter(|_| !may_be_leased(cluster, &handle));
+        let Some(leader) = leader else {
+            lost.remove(&handle.id());
+            continue;
+        };
+        let (known, since) = lost.entry(handle.id()).or_insert((leader, now));
+        if *known != leader {
+            (*known, *since) = (leader, now);
+        }
+        if place_in_line(cluster, &handle).is_some_and(|place| now >= *since + turn * place) {
+            *since = now + RETRY_AFTER;
+            let compares_logs = must_compare_logs(replicas, &handle, leader);
+            // A task of its own, so that a comparison delays no suspicion.
+            host.tasks.spawn("early campaign", async move {
+                // If it fails, Raft's own timeouts find the next leader.
+                if let Err(error) = handle.group.fail_over(leader, compares_logs).await {
+                    tracing::debug!(range = %handle.id(), %error, "the failover election failed");
+                }
+            });
+        }
+    }
+}
+
+/// Whether this voter must find the longest log before it campaigns.
+fn must_compare_logs(replicas: &Replicas, handle: &Replica, lost: ReplicaId) -> bool {
+    let (own, voters) = (handle.group.replica(), handle.group.voters());
+    let level = replicas.cluster.catalog.current().enabled_level();
+    if voters.len() == 3 && level >= RELEASE_0_6_LEVEL {
+        // If the other voter has the longer log, it outbids this one.
+        return false;
+    }
+    // The range may only seem idle, because this voter missed a write. Its futile campaign would then defeat
+    // that of any voter with a lower id.
+    let outranks_a_voter = voters.iter().any(|voter| *voter != lost && *voter < own);
+    outranks_a_voter || has_recent_writes(&replicas.host, handle)
 }
 
 fn has_recent_writes(host: &Host, handle: &Replica) -> bool {
     let (now, written) = (host.clock.hybrid().peek(), handle.group.commit_ts_max().time);
     now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS
-}
-
-/// Saves a message between regions if the only other voter was the spare one, and so cannot win.
-fn campaign_if_ahead(replicas: &Replicas, handle: &Replica, lost: ReplicaId) {
-    let mut others = Vec::from_iter(handle.group.voters());
-    others.retain(|voter| ![lost, handle.group.replica()].contains(voter));
-    if let [first] = others[..]
-        && !replicas.cluster.peers.is_near(first.node)
-    {
-        let handle = handle.clone();
-        // After a failure, this voter still has its own turn.
-        let campaign = async move { drop(handle.group.fail_over_if_ahead(lost, first).await) };
-        replicas.host.tasks.spawn("early campaign", campaign);
-    }
-}
-
-async fn campaign(host: &Host, handle: &Replica, lost: ReplicaId) {
-    // The range may only seem idle, because this voter missed a write. Its futile campaign would then defeat
-    // that of any voter with a lower id.
-    let own = handle.group.replica();
-    let outranks_a_voter = handle.group.voters().iter().any(|voter| *voter != lost && *voter < own);
-    let compares_logs = outranks_a_voter || has_recent_writes(host, handle);
-    if let Err(error) = handle.group.fail_over(lost, compares_logs).await {
-        tracing::debug!(range = %handle.id(), %error, "the failover election failed");
-    }
 }
 
 /// The leader of a range, if most voters suspect it. A joint configuration needs a majority of each set.
@@ -133,10 +131,8 @@ fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
     cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
-/// The number of unsuspected voters that come before this node. The preferred leader is first. Voters that decline
-/// leaderships come late, and those with a full disk last, because they reject writes.
-fn place_in_line(replicas: &Replicas, handle: &Replica) -> Option<u32> {
-    let Replicas { host, cluster, .. } = replicas;
+/// The number of unsuspected voters that come before this node. The fittest is first, and the preferred one wins a tie.
+fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
     let directory = cluster.catalog.current();
     let record = directory.range(handle.id()).unwrap_or(&handle.record);
@@ -144,12 +140,7 @@ fn place_in_line(replicas: &Replicas, handle: &Replica) -> Option<u32> {
     let silent = cluster.peers.silences().reported_by(own.node);
     let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
     let mut in_line: Vec<_> = in_line.filter(|voter| !silent.contains(&voter.node)).collect();
-    in_line.sort_by_cached_key(|voter| {
-        if **voter == own {
-            return (host.is_disk_full(), cluster.declines_leaders());
-        }
-        let state = cluster.peers.state(voter.node);
-        (state.is_disk_full, state.declines_leaders)
-    });
+    in_line
+        .sort_by_cached_key(|voter| Reverse(candidates::reported(cluster, voter.node).fitness()));
     in_line.into_iter().position(|voter| *voter == own).map(|place| place as u32)
 }

@@ -12,6 +12,27 @@ use crate::replica::handle::Replica;
 /// A starved node allows replies to be this much older, because they wait until its process runs again.
 const STALL_ALLOWANCE: Duration = Duration::from_secs(2);
 
+/// The flaws that a node reports about itself. All voters agree on them, so an election can order its candidates by them.
+pub(crate) fn reported(cluster: &Cluster, node: NodeId) -> Candidate {
+    if cluster.node() == Ok(node) {
+        return Candidate {
+            is_stopping: cluster.host.stopping.is_cancelled(),
+            has_wrong_clock: cluster.peers.is_unsynced(),
+            is_disk_full: cluster.host.is_disk_full(),
+            declines: cluster.declines_leaders(),
+            ..Candidate::default()
+        };
+    }
+    let state = cluster.peers.state(node);
+    Candidate {
+        is_stopping: state.is_stopping,
+        has_wrong_clock: state.is_clock_unsynced,
+        is_disk_full: state.is_disk_full,
+        declines: state.declines_leaders,
+        ..Candidate::default()
+    }
+}
+
 /// The flaws that all replicas of a peer share.
 pub(crate) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
     let state = cluster.peers.state(node);

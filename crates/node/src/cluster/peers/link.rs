@@ -7,7 +7,8 @@
 //! A call has no timeout. A connection is broken only when it awaits replies and receives nothing, not even a part of
 //! a frame. The peer sends empty frames while it receives a request or works on one.
 //!
-//! When the [path](super::path) changes, a link reconnects without a pause.
+//! When the [path](super::path) changes, a link reconnects without a pause. So does the link of the pings after a
+//! lasting connection, because that attempt shows whether the peer has ended.
 
 use std::iter::successors;
 use std::pin::pin;
@@ -162,6 +163,7 @@ impl Peers {
                 error = self.run_connection(node, class, &route, &mut queue, &mut calls, &transfer) => error,
             };
             tracing::debug!(peer = %node, ?lane, %error, "connection ended");
+            *transfer.lock() = Transfer::default();
             if route.relay.is_some() && class == pb::Class::Heartbeat {
                 self.on_lane_failed(node, &route, LaneFault::PingsLost);
             }
@@ -178,6 +180,10 @@ impl Peers {
             calls.fail(&error);
             if connected.elapsed() > RECONNECT_PAUSE.1 {
                 pause = RECONNECT_PAUSE.0;
+                if class == pb::Class::Heartbeat && !queue.is_closed() {
+                    drop(self.open_lane(node, lane));
+                    continue;
+                }
             }
             // Calls fail immediately until the next attempt.
             let again = sleep(pause);
@@ -245,11 +251,11 @@ impl Peers {
                 {
                     tracing::warn!(peer = %node, address, reason, "cannot connect");
                 }
-                self.on_not_connected(node, route, Some(&status));
+                self.on_not_connected(node, class, route, Some(&status));
                 return broken("refused", &status.message());
             }
             Err(_) => {
-                self.on_not_connected(node, route, None);
+                self.on_not_connected(node, class, route, None);
                 return TransportError(format!("{node}: no connection within {open_timeout:?}"));
             }
         };
@@ -343,12 +349,18 @@ impl Peers {
     }
 
     /// Records a failed connection attempt. Without a status, it has timed out.
-    fn on_not_connected(&self, node: NodeId, route: &Route, status: Option<&tonic::Status>) {
+    fn on_not_connected(
+        &self,
+        node: NodeId,
+        class: pb::Class,
+        route: &Route,
+        status: Option<&tonic::Status>,
+    ) {
         // The failure of a tunnel proves nothing about the peer's process or address.
         if route.relay.is_none() && !route.retired.is_cancelled() {
             self.update_state(node, |state| {
                 state.is_disconnected |= status.is_some();
-                state.is_refused |= status.is_some_and(nothing_listens);
+                state.is_refused |= status.is_some_and(|status| shows_end(class, status));
             });
             self.not_reached(node);
         }
@@ -402,6 +414,13 @@ impl Peers {
 
 fn path_changed(node: NodeId) -> TransportError {
     TransportError(format!("{node}: the path to the node has changed"))
+}
+
+/// Whether a failed connection attempt shows that the peer's process has ended. A proxy accepts the connection and then
+/// resets it. That counts only if the pings have lost their connection too, and not if the peer itself has refused.
+fn shows_end(class: pb::Class, status: &tonic::Status) -> bool {
+    nothing_listens(status)
+        || (class == pb::Class::Heartbeat && status.code() != tonic::Code::PermissionDenied)
 }
 
 /// Whether a call failed because nothing listens at the address.

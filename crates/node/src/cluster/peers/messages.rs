@@ -1,5 +1,7 @@
 //! The requests that a node sends to a peer over the multiplexed stream, one method for each message kind.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,7 +13,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::link::Lane;
-use super::ping::{Padded, Ping, Pong};
+use super::ping::{Padded, Ping, Pong, Suspects};
 use super::{Peers, STORE_REMOVED};
 use crate::host::frames::gather::NEAR;
 
@@ -29,6 +31,7 @@ impl Peers {
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let received = Instant::now();
         self.prepare_forwarding(node);
+        self.prepare_appends(node);
         self.update_round_trip(node, |state| state.observe_ping(sent, received));
         self.update_state(node, |state| {
             state.pings_since_request = state.pings_since_request.saturating_add(1);
@@ -42,13 +45,46 @@ impl Peers {
                 received_us,
             );
             self.update_state(node, |state| state.declines_leaders = pong.declines_leaders);
-            self.silences().report(node, pong.suspects.into_iter().collect());
+            self.on_suspects(node, pong.suspects.into_iter().collect());
         }
         Ok(())
     }
 
+    /// Sends this node's suspects to a peer. If that fails, the reply to the peer's next ping has them.
+    pub(crate) fn push_suspects(&self, node: NodeId, suspects: &BTreeSet<NodeId>) {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let body = Suspects(suspects.clone()).encode();
+        drop(self.queue(pb::MessageKind::Ping, to, RangeId(0), Class::Heartbeat, body));
+    }
+
+    fn on_suspects(&self, node: NodeId, suspects: BTreeSet<NodeId>) {
+        let mut silences = self.silences();
+        if silences.reported_by(node) != suspects {
+            silences.report(node, suspects);
+            self.inner.new_evidence.notify_one();
+        }
+    }
+
+    /// Opens both Raft lanes to a distant peer, unless they are open. Otherwise an election, or the first large append
+    /// of its winner, would wait for the handshakes. A detour opens its own lanes, within the relay's budget.
+    fn prepare_appends(&self, node: NodeId) {
+        let state = self.state(node);
+        if state.is_detoured() || state.distance.get().is_none_or(|distance| distance <= NEAR) {
+            return;
+        }
+        for class in [Class::Raft, Class::LargeAppends] {
+            if self.last_progress(node, class).is_none() {
+                drop(self.open_lane(node, Lane::Class(class)));
+            }
+        }
+    }
+
     /// Records the pace in a peer's ping, and returns the reply.
     pub(crate) fn on_ping(&self, node: NodeId, body: &[u8], declines_leaders: bool) -> Bytes {
+        if let Some(Suspects(suspects)) = Suspects::decode(body) {
+            self.on_suspects(node, suspects);
+            return Bytes::new();
+        }
         if let Some(padded) = Padded::decode(body) {
             if padded == Padded::Tunnelled {
                 self.on_peer_loses_packets(node);

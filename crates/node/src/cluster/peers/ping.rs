@@ -1,5 +1,7 @@
 //! The bodies of pings and their replies. Numbers are big-endian.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use latitude_placement::slowness::Speed;
 use latitude_types::NodeId;
@@ -7,6 +9,8 @@ use rand::Rng;
 
 /// The first byte of a ping. An older release only checks that the body is not empty.
 const WITH_SUSPECTS: u8 = 1;
+/// The first byte of [`Suspects`].
+const SUSPECTS: u8 = 4;
 /// An optional byte after the suspects. An older release ignores it, because it is no whole id.
 const DECLINES: u8 = 1;
 /// The length of a padded ping. It exceeds a jumbo frame.
@@ -63,6 +67,23 @@ impl Ping {
     }
 }
 
+/// A ping that only reports a change of its sender's suspects. It needs feature level 9: an older release would
+/// mistake the ids for a speed.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Suspects(pub(super) BTreeSet<NodeId>);
+
+impl Suspects {
+    pub(super) fn encode(&self) -> Bytes {
+        let ids = self.0.iter().flat_map(|node| node.0.to_be_bytes());
+        std::iter::once(SUSPECTS).chain(ids).collect()
+    }
+
+    pub(super) fn decode(body: &[u8]) -> Option<Self> {
+        let (ids, _) = body.strip_prefix(&[SUSPECTS])?.as_chunks::<4>();
+        Some(Self(ids.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect()))
+    }
+}
+
 /// The reply to a ping. A ping without a body gets only the clock.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(super) struct Pong {
@@ -108,6 +129,18 @@ mod tests {
     }
 
     #[test]
+    fn suspects_follow_a_first_byte_that_no_other_ping_has() {
+        let bytes = [4, 0, 0, 0, 3, 0, 0, 1, 0];
+        for count in 0..=2 {
+            let suspects = Suspects([3, 256].into_iter().take(count).map(NodeId).collect());
+            assert_eq!(suspects.encode()[..], bytes[..=4 * count]);
+            assert_eq!(Suspects::decode(&suspects.encode()), Some(suspects));
+        }
+        assert_eq!(Suspects::decode(&Ping { pace: None }.encode()), None);
+        assert_eq!(Suspects::decode(&[]), None);
+    }
+
+    #[test]
     fn a_pong_has_the_bytes_of_earlier_releases() {
         let bytes = [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 3, 0, 0, 1, 0, 1];
         let suspects = [NodeId(3), NodeId(256)];
@@ -130,7 +163,10 @@ mod fuzz {
 
     #[test]
     fn any_body_is_decoded_or_rejected() {
-        latitude_kit::fuzz::fuzz([vec![1u8; 17]], |body| {
+        latitude_kit::fuzz::fuzz([vec![1u8; 17], vec![4u8; 9]], |body| {
+            if let Some(suspects) = Suspects::decode(body) {
+                assert_eq!(Suspects::decode(&suspects.encode()), Some(suspects));
+            }
             let (Some(ping), Some(pong)) = (Ping::decode(body), Pong::decode(body)) else {
                 return false;
             };
