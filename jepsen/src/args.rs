@@ -78,7 +78,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["workload", "nemesis", "nodes", "to", "judge"])]
     pub draw: bool,
     /// Time within which a node must serve a promised request during a fault, and every level after it, in
-    /// seconds. The default is 5 s plus the longest default election timeout
+    /// seconds. The default is 5 s plus the longest default election timeout. A failover gets two fifths of it
     #[arg(long, value_name = "SECONDS", default_value = "9.2", value_parser = seconds)]
     pub served_within: Duration,
 

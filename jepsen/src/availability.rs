@@ -58,6 +58,10 @@ struct Node {
     raw: Raw,
 }
 
+/// The share of `--served-within` in which a majority must replace its lost leaders: 3.7 s by default. That is twice
+/// the time of an early election between continents, and too short for Raft's own timeouts.
+const FAILOVER_SHARE: f64 = 0.4;
+
 /// The probes of one fault.
 pub(crate) struct Probes {
     target: Target,
@@ -94,7 +98,7 @@ impl Probes {
             passed: (1..=count).flat_map(|node| Probe::all_at(node, count, ranges)).collect(),
             failed: Vec::new(),
         };
-        probes.run(Duration::ZERO, |_| Some(Reach::All)).await?;
+        probes.run(Duration::ZERO, served_within, |_| Some(Reach::All)).await?;
         import(target, ranges).await?;
         Ok(probes)
     }
@@ -113,7 +117,7 @@ impl Probes {
                 self.served_within += LARGE_PACKETS_MASKED_WITHIN - MASKED_WITHIN;
                 self.enlarge_values();
             }
-            return self.run(time, |_| Some(Reach::Majority)).await;
+            return self.run(time, self.served_within, |_| Some(Reach::Majority)).await;
         }
         let spared = self.nodes.iter().filter(|node| !hit.contains(&node.name));
         let spared: Vec<u32> = spared.map(|node| node.id).collect();
@@ -127,7 +131,7 @@ impl Probes {
             true => Some(Reach::Minority),
             false => fault.is_partition().then_some(Reach::Minority),
         };
-        self.run(time, reach).await
+        self.run(time, self.served_within.mul_f64(FAILOVER_SHARE), reach).await
     }
 
     fn enlarge_values(&mut self) {
@@ -156,7 +160,12 @@ impl Probes {
     }
 
     /// Runs the probes that have a promise. `reach` returns `None` for the id of a node that is down.
-    async fn run(&mut self, time: Duration, reach: impl Fn(u32) -> Option<Reach>) -> Result<()> {
+    async fn run(
+        &mut self,
+        time: Duration,
+        log_within: Duration,
+        reach: impl Fn(u32) -> Option<Reach>,
+    ) -> Result<()> {
         let (started, until) = (self.started, Instant::now() + time);
         let mut running = JoinSet::new();
         for mut probe in std::mem::take(&mut self.passed) {
@@ -164,7 +173,7 @@ impl Probes {
             let promise = reach(node.id).map(|reach| Promise {
                 reach,
                 local_within: self.served_within,
-                log_within: self.served_within,
+                log_within,
                 excused: &NOT_AN_ORIGIN,
             });
             let Some(promise) = promise.filter(|promise| promise.covers(probe.level)) else {
