@@ -107,6 +107,11 @@ impl Running {
         self.processes[node].kill9().await.map(drop)
     }
 
+    /// Sends SIGTERM to a node.
+    pub(crate) fn terminate(&mut self, node: usize) -> Result<()> {
+        self.processes[node].terminate()
+    }
+
     /// Returns the address of the node that serves writes now, if there is one.
     pub(crate) async fn leader(&self) -> Option<String> {
         match self.peer {

@@ -1,6 +1,6 @@
 //! Measures how long each node cannot write after a fault at the leader, for Latitude and for etcd.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,10 +26,12 @@ use crate::run::Progress;
 
 pub(super) const HELP: &str = "\
 Each trial has a new cluster with default timeouts, the regions of --wide-area, and its leader in us. \
-The fault kills the leader, isolates it, or cuts its link to eu, and lasts for --seconds. A client at each node \
-starts 20 strict puts a second over HTTP, and uses no other node.
+The fault kills the leader, isolates it, cuts its link to eu, or stops it with SIGTERM, and lasts for --seconds. \
+`full` kills it while the disk of eu is full, which normally has the longest log; etcd has no such trial. \
+A client at each node starts 20 strict puts a second over HTTP, and uses no other node.
 
   OUTAGE        the longest time without a successful put
+  DISK FULL     the puts that failed with DISK_FULL
   RESULT        `down` if no put succeeded in the last second
 
 Examples:
@@ -41,12 +43,15 @@ const COLUMNS: &[Column] = &[
     ("FAULT", "/fault", 0),
     ("CLIENT", "/region", 0),
     ("OUTAGE s", "/outage_seconds", 2),
+    ("DISK FULL", "/disk_full", 0),
     ("RESULT", "/result", 0),
 ];
 
 /// The regions in the order of the nodes, and the index of the leader.
 const REGIONS: [&str; NODES] = [EU, US, AP];
 const LEADER: usize = 1;
+/// The index of the nearest follower, which is also the next preferred leader.
+const SUCCESSOR: usize = 0;
 const PER_SECOND: u32 = 20;
 /// This timeout bounds the open connections. It lengthens no outage, because later puts are in flight.
 const PUT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,12 +59,19 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// A node is up if a put has succeeded this recently.
 const UP_WITHIN: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// No disk has this much free space.
+const FULL_DISK: [&str; 2] = ["--free-space-floor", "1000000GiB"];
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 pub struct FailoverArgs {
     /// Faults to measure at the same time, each in its own cluster
-    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "kill,isolate,cut")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        default_value = "kill,isolate,cut,term,full"
+    )]
     faults: Vec<Fault>,
     #[command(flatten)]
     turns: TurnArgs,
@@ -70,6 +82,8 @@ enum Fault {
     Kill,
     Isolate,
     Cut,
+    Term,
+    Full,
 }
 
 impl Fault {
@@ -78,6 +92,8 @@ impl Fault {
             Self::Kill => "killed leader",
             Self::Isolate => "isolated leader",
             Self::Cut => "cut link",
+            Self::Term => "stopped leader",
+            Self::Full => "full successor",
         }
     }
 }
@@ -95,14 +111,17 @@ pub(super) async fn measure(
             let label = Peer::of(binary)
                 .map_or_else(|| format!("#{}", index + 1), |peer| peer.name().to_owned());
             progress(&format!("round {round} of {}: starting {}", turns.rounds, binary.display()));
+            let applies = |fault: &&Fault| **fault != Fault::Full || Peer::of(binary).is_none();
+            let faults: Vec<Fault> = faults.iter().filter(applies).copied().collect();
             // No cluster starts or stops while another is measured.
-            let starts =
-                faults.iter().map(|_| Box::pin(Cluster::start(binary, turns.dir.as_ref())));
+            let starts = faults
+                .iter()
+                .map(|fault| Box::pin(Cluster::start(binary, *fault, turns.dir.as_ref())));
             let mut clusters = try_join_all(starts).await?;
             progress("injecting the faults");
             let trials = clusters
                 .iter_mut()
-                .zip(faults)
+                .zip(&faults)
                 .map(|(cluster, fault)| Box::pin(trial(cluster, *fault, window)));
             for mut row in try_join_all(trials).await?.into_iter().flatten() {
                 row["binary"] = json!(label);
@@ -122,12 +141,16 @@ async fn trial(cluster: &mut Cluster, fault: Fault, window: Duration) -> Result<
     for node in (0..NODES).filter(|node| fault == Fault::Cut || *node != LEADER) {
         let put = Request::new(&cluster.addresses()[node], is_etcd, true, node as u32)?;
         put.send(pool).await.context("a put failed before the fault")?;
-        clients.push((REGIONS[node], put, RefCell::new(Vec::new())));
+        clients.push((REGIONS[node], put, RefCell::new(Vec::new()), Cell::new(0u32)));
     }
-    let load = try_join_all(clients.iter().map(|(_, put, successes)| {
+    let load = try_join_all(clients.iter().map(|(_, put, successes, disk_full)| {
         let request = move |_: u32| async move {
-            if matches!(timeout(PUT_TIMEOUT, put.send(pool)).await, Ok(Ok(()))) {
-                successes.borrow_mut().push(Instant::now());
+            match timeout(PUT_TIMEOUT, put.send(pool)).await {
+                Ok(Ok(())) => successes.borrow_mut().push(Instant::now()),
+                Ok(Err(error)) if error.to_string().contains("DISK_FULL") => {
+                    disk_full.set(disk_full.get() + 1);
+                }
+                _ => {}
             }
             anyhow::Ok(())
         };
@@ -145,7 +168,7 @@ async fn trial(cluster: &mut Cluster, fault: Fault, window: Duration) -> Result<
         begin = Box::pin(disturb) => begin?,
         _ = load => bail!("the clients stopped early"),
     };
-    let rows = clients.iter().map(|(region, _, successes)| {
+    let rows = clients.iter().map(|(region, _, successes, disk_full)| {
         let (longest, is_up) = outage(&successes.borrow(), begin, begin + window);
         json!({
             "kind": "failover",
@@ -153,6 +176,7 @@ async fn trial(cluster: &mut Cluster, fault: Fault, window: Duration) -> Result<
             "region": region,
             "seconds": window.as_secs(),
             "outage_seconds": longest.as_secs_f64(),
+            "disk_full": disk_full.get(),
             "result": if is_up { "up" } else { "down" },
         })
     });
@@ -175,7 +199,7 @@ enum Cluster {
 }
 
 impl Cluster {
-    async fn start(program: &Path, dir: Option<&PathBuf>) -> Result<Self> {
+    async fn start(program: &Path, fault: Fault, dir: Option<&PathBuf>) -> Result<Self> {
         let cluster = if Peer::of(program).is_some() {
             let dir = new_dir(dir)?;
             let members = Box::new(DistantEtcd::start(program, dir.path(), &REGIONS).await?);
@@ -191,6 +215,9 @@ impl Cluster {
                 ..Default::default()
             };
             subject.creator().admin().create_keyspace(request).await?;
+            if fault == Fault::Full {
+                subject.nodes()[SUCCESSOR].restart_with(&FULL_DISK, START_TIMEOUT).await?;
+            }
             await_stable_leaders(&subject.creator()).await?;
             Self::Latitude(Box::new(subject))
         };
@@ -238,9 +265,15 @@ impl Cluster {
 
     async fn inject(&mut self, fault: Fault) -> Result<()> {
         match fault {
-            Fault::Kill => match self {
+            Fault::Kill | Fault::Full => match self {
                 Self::Latitude(subject) => subject.nodes()[LEADER].kill9().await?,
                 Self::Etcd { members, .. } => members.running.kill9(LEADER).await?,
+            },
+            Fault::Term => match self {
+                Self::Latitude(subject) => {
+                    subject.nodes()[LEADER].terminate(START_TIMEOUT).await?;
+                }
+                Self::Etcd { members, .. } => members.running.terminate(LEADER)?,
             },
             Fault::Isolate => self.wan().isolate(US),
             Fault::Cut => self.wan().partition(&[US], &[EU]),
