@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use futures::task::AtomicWaker;
-use latitude_rpc::net::{self, Incoming};
+use latitude_rpc::net::{self, Incoming, Progress};
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -99,6 +99,7 @@ struct State {
     slot: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
     activity: Activity,
+    progress: Progress,
     /// Whether the connection must end.
     closed: AtomicBool,
     /// Whether the client uses HTTP/1, and so is silent while it waits for a response.
@@ -107,13 +108,19 @@ struct State {
 }
 
 impl Connection {
-    pub(super) fn new(number: u64, remote: Remote, budget: &Arc<ReplyBudget>) -> Self {
+    pub(super) fn new(
+        number: u64,
+        remote: Remote,
+        progress: Progress,
+        budget: &Arc<ReplyBudget>,
+    ) -> Self {
         Self(Arc::new(State {
             number,
             remote,
             slot: OnceLock::new(),
             unsent: Arc::new(Unsent::new(Arc::clone(budget))),
             activity: Activity::default(),
+            progress,
             closed: AtomicBool::new(false),
             has_no_pings: AtomicBool::new(false),
             reader: AtomicWaker::new(),
@@ -142,6 +149,12 @@ impl Connection {
     /// Keeps a silent connection open for as long as it accepts bytes. The HTTP library still closes an idle one.
     pub(super) fn expect_no_pings(&self) {
         self.0.has_no_pings.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client has sent nothing for `time`, although it has pings to answer.
+    pub(super) fn is_silent_for(&self, time: Duration) -> bool {
+        !self.0.has_no_pings.load(Ordering::Relaxed)
+            && self.0.progress.last_received().is_some_and(|last| last.elapsed() >= time)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -207,7 +220,7 @@ impl Connections {
         let number = open.next;
         open.next += 1;
         let remote = Remote::new(io.opener().clone(), Arc::clone(io.from()));
-        let connection = Connection::new(number, remote, &self.budget);
+        let connection = Connection::new(number, remote, io.progress().clone(), &self.budget);
         open.by_number.insert(number, connection.clone());
         open.without_slot.insert(number);
         Some(GuardedIo {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use latitude_rpc::net::KEEPALIVE_INTERVAL;
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -25,7 +26,12 @@ use crate::kv::watch::pace::SMALL_FRAME_LEN;
 
 const NODE_WATCHES_MAX: usize = 10_000;
 const USER_WATCHES_MAX: usize = 1_000;
-/// A watch takes memory for each of its ranges. For the two limits above, it counts once for this many.
+/// The limit for a user, including the watches of silent connections.
+const USER_WATCHES_WITH_SILENT_MAX: usize = 2 * 1_000;
+/// A live HTTP/2 client has answered a ping by then, unless its link is slow. So it counts as silent, but stays open.
+const SILENT_AFTER: Duration = Duration::from_secs(13);
+const _: () = assert!(SILENT_AFTER.as_secs() > KEEPALIVE_INTERVAL.as_secs());
+/// A watch takes memory for each of its ranges. For the limits above, it counts once for this many.
 const RANGES_PER_WATCH: usize = 64;
 /// Each watch takes an HTTP/2 stream. Without this limit, the connection's other calls would wait for one forever.
 pub(crate) const CONNECTION_WATCHES_MAX: usize = 1_024;
@@ -45,27 +51,69 @@ struct Open {
     by_number: BTreeMap<u64, Arc<Outbox>>,
     /// The sum of the weights of all watches.
     weight: usize,
-    of_connection: Counts<u64>,
-    of_user: Counts<String>,
+    of_connection: Counts,
+    of_user: BTreeMap<String, UserWatches>,
 }
 
-/// A count for each owner of watches.
+/// The weight of one user's watches on each of its connections, by the connection's number.
 #[derive(Default)]
-struct Counts<K>(BTreeMap<K, usize>);
+struct UserWatches(BTreeMap<u64, (Connection, usize)>);
 
-impl<K: Ord + Clone> Counts<K> {
-    fn of(&self, owner: &K) -> usize {
-        self.0.get(owner).copied().unwrap_or(0)
+impl UserWatches {
+    /// Checks that a further watch fits. A dead connection can stay open for minutes, and its client must be able to
+    /// resume its watches on a new one meanwhile.
+    fn check_room(&self, user: &str, weight: usize) -> Result<(), Error> {
+        let total = weight + self.0.values().map(|(_, weight)| weight).sum::<usize>();
+        if total > USER_WATCHES_MAX && total - self.silent_weight() > USER_WATCHES_MAX {
+            return Err(too_many(format!(
+                "user {user:?} has reached its limit of {USER_WATCHES_MAX} watches on this node: close some, or \
+                 watch a common prefix"
+            )));
+        }
+        if total > USER_WATCHES_WITH_SILENT_MAX {
+            return Err(too_many(format!(
+                "user {user:?} has reached its limit of {USER_WATCHES_WITH_SILENT_MAX} watches on this node, \
+                 including those of silent connections: retry when they have timed out, or try another node"
+            )));
+        }
+        Ok(())
     }
 
-    fn add(&mut self, owner: &K, amount: usize) {
-        *self.0.entry(owner.clone()).or_default() += amount;
+    fn silent_weight(&self) -> usize {
+        let silent =
+            self.0.values().filter(|(connection, _)| connection.is_silent_for(SILENT_AFTER));
+        silent.map(|(_, weight)| weight).sum()
     }
 
-    fn remove(&mut self, owner: &K, amount: usize) {
-        match self.0.get_mut(owner) {
-            Some(count) if *count > amount => *count -= amount,
-            _ => drop(self.0.remove(owner)),
+    fn add(&mut self, connection: &Connection, weight: usize) {
+        self.0.entry(connection.number()).or_insert_with(|| (connection.clone(), 0)).1 += weight;
+    }
+
+    fn remove(&mut self, connection: &Connection, weight: usize) {
+        match self.0.get_mut(&connection.number()) {
+            Some((_, sum)) if *sum > weight => *sum -= weight,
+            _ => drop(self.0.remove(&connection.number())),
+        }
+    }
+}
+
+/// The number of watches of each connection.
+#[derive(Default)]
+struct Counts(BTreeMap<u64, usize>);
+
+impl Counts {
+    fn of(&self, connection: &Connection) -> usize {
+        self.0.get(&connection.number()).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, connection: &Connection) {
+        *self.0.entry(connection.number()).or_default() += 1;
+    }
+
+    fn remove(&mut self, connection: &Connection) {
+        match self.0.get_mut(&connection.number()) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.0.remove(&connection.number())),
         }
     }
 }
@@ -100,14 +148,11 @@ impl Watches {
         let weight = ranges.div_ceil(RANGES_PER_WATCH).clamp(1, USER_WATCHES_MAX);
         let mut open = self.open.lock();
         if let Some(user) = &user
-            && open.of_user.of(user) + weight > USER_WATCHES_MAX
+            && let Some(of_user) = open.of_user.get(user)
         {
-            return Err(too_many(format!(
-                "user {user:?} has reached its limit of {USER_WATCHES_MAX} watches on this node: close some, or \
-                 watch a common prefix"
-            )));
+            of_user.check_room(user, weight)?;
         }
-        if open.of_connection.of(&connection.number()) >= CONNECTION_WATCHES_MAX {
+        if open.of_connection.of(connection) >= CONNECTION_WATCHES_MAX {
             return Err(too_many(format!(
                 "the connection has reached its limit of {CONNECTION_WATCHES_MAX} watches: close some, or open \
                  another connection"
@@ -127,9 +172,9 @@ impl Watches {
         open.next += 1;
         open.by_number.insert(number, Arc::clone(&outbox));
         open.weight += weight;
-        open.of_connection.add(&connection.number(), 1);
+        open.of_connection.add(connection);
         if let Some(user) = &user {
-            open.of_user.add(user, weight);
+            open.of_user.entry(user.clone()).or_default().add(connection, weight);
         }
         Ok(Arc::new(Slot { watches: Arc::clone(self), number, user, weight, outbox }))
     }
@@ -193,17 +238,22 @@ impl Slot {
         }
     }
 
-    /// Counts an encoded frame until the connection has sent it. The previous frame must be sent.
-    pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, Error> {
+    /// Counts the memory of a frame, such as one that waits to be encoded.
+    pub(crate) fn reserve(&self, len: usize) -> Result<Held, Error> {
         let Watches { frames, bytes_max, .. } = &*self.watches;
         // Heartbeats and small events pass while the memory is short.
-        if bytes.len() > SMALL_FRAME_LEN && frames.held() > 2 * bytes_max {
+        if len > SMALL_FRAME_LEN && frames.held() > 2 * bytes_max {
             let message =
                 "the node holds too many unread events: resume the watch from its position";
             return Err(too_many(message.into()));
         }
+        Ok(frames.hold(len))
+    }
+
+    /// Counts an encoded frame until the connection has sent it. The previous frame must be sent.
+    pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, Error> {
+        let _held = self.reserve(bytes.len())?;
         *self.outbox.unsent.lock() = Some((Instant::now(), bytes.len()));
-        let _held = frames.hold(bytes.len());
         Ok(Bytes::from_owner(UnsentFrame { bytes, _held, slot: Arc::clone(self) }))
     }
 }
@@ -213,9 +263,14 @@ impl Drop for Slot {
         let mut open = self.watches.open.lock();
         open.by_number.remove(&self.number);
         open.weight -= self.weight;
-        open.of_connection.remove(&self.outbox.connection.number(), 1);
-        if let Some(user) = &self.user {
-            open.of_user.remove(user, self.weight);
+        open.of_connection.remove(&self.outbox.connection);
+        if let Some(user) = &self.user
+            && let Some(of_user) = open.of_user.get_mut(user)
+        {
+            of_user.remove(&self.outbox.connection, self.weight);
+            if of_user.0.is_empty() {
+                open.of_user.remove(user);
+            }
         }
     }
 }

@@ -121,27 +121,4 @@ where
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use futures::stream;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::api::connections::Connections;
-
-    #[tokio::test(start_paused = true)]
-    async fn an_idle_http1_connection_outlasts_that_of_a_proxy() {
-        let (mut client, socket) = duplex(4096);
-        let incoming = stream::iter([Ok(net::Connection::new(socket))]).chain(stream::pending());
-        let accepted = Arc::new(Connections::new(8, 1 << 10)).accept(incoming.boxed());
-        tokio::spawn(serve(accepted, Router::new(), std::future::pending()));
-
-        let (began, mut response) = (Instant::now(), String::new());
-        client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-        client.read_to_string(&mut response).await.unwrap();
-        assert!(response.starts_with("HTTP/1.1 404"), "{response}");
-        assert_eq!(began.elapsed().as_secs(), 75);
-    }
-}
+mod tests;

@@ -1,6 +1,8 @@
 use futures::FutureExt;
-use latitude_rpc::net::Identity;
+use latitude_rpc::net::{self, Identity, Progress};
 use latitude_rpc::pb::v1;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+use tokio::time::advance;
 
 use super::*;
 use crate::auth::access::Remote;
@@ -19,13 +21,36 @@ impl Node {
     }
 
     fn connection(&self, number: u64) -> Connection {
-        Connection::new(number, Remote::new(Identity::Unproven, "".into()), &self.budget)
+        self.connection_with(number, Progress::default())
+    }
+
+    fn connection_with(&self, number: u64, progress: Progress) -> Connection {
+        Connection::new(number, Remote::new(Identity::Unproven, "".into()), progress, &self.budget)
+    }
+
+    /// A connection that receives one byte now, and no more.
+    async fn dying_connection(&self, number: u64) -> Connection {
+        let (mut client, socket) = duplex(1);
+        let mut socket = net::Connection::new(socket);
+        client.write_u8(0).await.unwrap();
+        socket.read_u8().await.unwrap();
+        self.connection_with(number, socket.progress().clone())
     }
 
     /// Opens watches on a connection until one is refused.
     fn fill(&self, connection: u64, user: Option<&str>) -> Vec<Arc<Slot>> {
-        let connection = self.connection(connection);
-        std::iter::from_fn(|| self.watches.assign_slot(&connection, user, 1).ok()).collect()
+        self.fill_on(&self.connection(connection), user)
+    }
+
+    fn fill_on(&self, connection: &Connection, user: Option<&str>) -> Vec<Arc<Slot>> {
+        std::iter::from_fn(|| self.watches.assign_slot(connection, user, 1).ok()).collect()
+    }
+
+    /// The reason why a further watch of ada is refused.
+    fn refusal(&self) -> String {
+        let error = self.watches.assign_slot(&self.connection(99), Some("ada"), 1).err().unwrap();
+        assert_eq!(error.reason, Reason::TooManyRequests);
+        error.message
     }
 }
 
@@ -44,8 +69,43 @@ fn a_user_a_connection_and_the_node_each_have_a_limit() {
     assert_eq!(node.watches.count(), 10_000);
     drop((of_ada, others));
     let open = node.watches.open.lock();
-    assert!(open.by_number.is_empty() && open.of_user.0.is_empty());
+    assert!(open.by_number.is_empty() && open.of_user.is_empty());
     assert!(open.of_connection.0.is_empty() && open.weight == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_watches_of_silent_connections_count_only_towards_twice_the_limit() {
+    let node = Node::new();
+    let first = node.dying_connection(0).await;
+    let wide = node.watches.assign_slot(&first, Some("ada"), 700 * RANGES_PER_WATCH).unwrap();
+    advance(Duration::from_millis(12_999)).await;
+    let second = node.dying_connection(1).await;
+    let early = node.fill_on(&second, Some("ada"));
+    advance(Duration::from_millis(1)).await;
+    let late = node.fill_on(&second, Some("ada"));
+    assert_eq!((early.len(), late.len()), (300, 700));
+    assert!(node.refusal().contains("limit of 1000 watches"));
+
+    advance(SILENT_AFTER).await;
+    let third = node.fill(2, Some("ada"));
+    assert_eq!(third.len(), 300);
+    assert!(node.refusal().contains("limit of 2000 watches"));
+    assert!(!first.is_closed() && !second.is_closed());
+    drop(wide);
+    assert_eq!(node.fill(2, Some("ada")).len(), 700);
+    drop((early, late, third));
+    assert!(node.watches.open.lock().of_user.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_watches_count_for_the_node_and_make_no_room_for_another_user() {
+    let node = Node::new();
+    let _of_ada = node.fill_on(&node.dying_connection(0).await, Some("ada"));
+    advance(SILENT_AFTER).await;
+    assert_eq!(node.fill(0, Some("bob")).len(), 1_000);
+    let _others: Vec<_> = (1..20).map(|connection| node.fill(connection, None)).collect();
+    assert_eq!(node.watches.count(), 10_000);
+    assert!(node.refusal().contains("the node has reached its limit"));
 }
 
 #[test]
@@ -87,7 +147,7 @@ async fn only_connections_with_an_old_large_frame_are_closed_and_only_if_memory_
         (connection, frame)
     };
     let (large, small) = (send(0, 10 * MIB), send(1, 100));
-    tokio::time::advance(2 * STUCK_INTERVAL).await;
+    advance(2 * STUCK_INTERVAL).await;
     node.watches.close_stuck();
     assert!(!large.0.is_closed());
 
