@@ -4,8 +4,6 @@
 //!   version │ length, token │ time │ due by │ flags │ last keyspace │ listed ranges
 //! ```
 
-use std::collections::BTreeSet;
-
 use latitude_types::{Error, KeyspaceId, Level, RangeId, Reason, Timestamp};
 
 use super::{Reader, Token, Writer};
@@ -21,8 +19,9 @@ pub struct Moment {
     due_by: Timestamp,
     /// The local writes of the session at its first read. The token's clock is never below `time`.
     session: Token,
-    /// In these ranges, no entry after `time` has a write that the reads must include.
-    listed: BTreeSet<RangeId>,
+    /// In these ranges, no entry after `time` has a write that the reads must include. Sorted and distinct: each
+    /// read copies, encodes and decodes the list several times, which is much slower for a tree.
+    listed: Vec<RangeId>,
     level: Level,
     /// The highest id of a keyspace that existed at the first read.
     pub last_keyspace: KeyspaceId,
@@ -38,7 +37,7 @@ impl Moment {
             time: session.session_ts.time,
             due_by: Timestamp::ZERO,
             session: Token { clock, own, ..Token::new(session.cluster) },
-            listed: BTreeSet::new(),
+            listed: Vec::new(),
             level: Level::Sequential,
             last_keyspace,
             is_for_one_range: false,
@@ -73,26 +72,41 @@ impl Moment {
     }
 
     /// The ranges that need not catch up again.
-    pub fn listed(&self) -> &BTreeSet<RangeId> {
+    pub fn listed(&self) -> &[RangeId] {
         &self.listed
+    }
+
+    /// Whether a range need not catch up again.
+    pub fn is_listed(&self, range: RangeId) -> bool {
+        self.listed.binary_search(&range).is_ok()
     }
 
     /// Lists a range, and raises the time to the last entry that the reads need there.
     pub fn list(&mut self, range: RangeId, needed: Timestamp) {
-        self.listed.insert(range);
+        if let Err(at) = self.listed.binary_search(&range) {
+            self.listed.insert(at, range);
+        }
         self.raise(needed);
     }
 
     /// Lists a range if the time can stay. That only saves work, so it leaves room for [`Self::list`].
     pub fn list_if_covered(&mut self, range: RangeId, needed: Timestamp) {
-        if needed <= self.time && self.listed.len() < RANGES_MAX / 2 {
-            self.listed.insert(range);
+        if self.covers(needed) {
+            self.list(range, needed);
         }
+    }
+
+    /// Whether [`Self::list_if_covered`] would list a range with this last entry.
+    pub fn covers(&self, needed: Timestamp) -> bool {
+        needed <= self.time && self.listed.len() < RANGES_MAX / 2
     }
 
     /// Merges another successor of the same moment. A range stays listed at every later time.
     pub fn join(&mut self, other: &Self) {
-        self.listed.extend(&other.listed);
+        if self.listed != other.listed {
+            self.listed.extend(&other.listed);
+            normalize(&mut self.listed);
+        }
         self.raise(other.time);
     }
 
@@ -140,6 +154,12 @@ impl Moment {
     }
 }
 
+/// A stable sort merges sorted runs in linear time.
+fn normalize(listed: &mut Vec<RangeId>) {
+    listed.sort();
+    listed.dedup();
+}
+
 fn read(bytes: &[u8]) -> Option<Moment> {
     let mut reader = Reader { rest: bytes.strip_prefix(&[VERSION])?, clock: Timestamp::ZERO };
     let token_len = usize::try_from(reader.number()?).ok()?;
@@ -152,14 +172,18 @@ fn read(bytes: &[u8]) -> Option<Moment> {
     let is_for_one_range = reader.number()? != 0;
     let last_keyspace = KeyspaceId(u32::try_from(reader.number()?).ok()?);
     let count = reader.number().filter(|count| *count <= RANGES_MAX as u64)?;
-    let listed = (0..count).map(|_| reader.number().map(RangeId)).collect::<Option<_>>()?;
+    let mut listed = Vec::with_capacity(count as usize);
+    for _ in 0..count {
+        listed.push(RangeId(reader.number()?));
+    }
+    normalize(&mut listed);
     let moment = Moment { time, due_by, session, listed, level, last_keyspace, is_for_one_range };
     reader.rest.is_empty().then_some(moment)
 }
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{ClusterIdentity, NodeId};
+    use latitude_types::{ClusterId, ClusterIdentity, NodeId};
 
     use super::*;
 
@@ -181,5 +205,44 @@ mod tests {
         let Error { reason, message, .. } = moment.encode().unwrap_err();
         assert_eq!(reason, Reason::BatchTooLarge);
         assert!(message.contains("empty ranges") && message.contains("lower bound"), "{message}");
+    }
+
+    fn listing(ranges: impl IntoIterator<Item = u64>) -> Moment {
+        let mut session = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
+        session.observe_own_write(NodeId(2), Timestamp::from_ms(80));
+        let mut moment = Moment::strict(&session, KeyspaceId(16), Timestamp::from_ms(90));
+        ranges.into_iter().for_each(|range| moment.list(RangeId(range), Timestamp::from_ms(95)));
+        moment
+    }
+
+    /// Nodes of 0.5.0 write these bytes, and reject any other version and any further field.
+    #[test]
+    fn the_layout_of_version_1_never_changes() {
+        let sample = "01370107070707070707070707070707070707010000c01700000000000000000000000102100000003c843c3b7c52565cdc96ff040c87524001000600010110030411ac02";
+        let byte = |at| u8::from_str_radix(&sample[at..at + 2], 16).unwrap();
+        let sample: Vec<_> = (0..sample.len()).step_by(2).map(byte).collect();
+        let moment = Moment { is_for_one_range: true, ..listing([300, 4, 17]) };
+        assert_eq!(moment.encode().unwrap(), sample);
+        assert_eq!(Moment::decode(&sample), Ok(moment));
+    }
+
+    #[test]
+    fn the_list_is_a_set_in_any_order() {
+        let mut joined = listing([9, 3, 9]);
+        joined.join(&listing([5, 3]));
+        assert_eq!(joined, listing([3, 5, 9]));
+        assert_eq!([3, 4, 9].map(|range| joined.is_listed(RangeId(range))), [true, false, true]);
+
+        let mut forged = joined.encode().unwrap();
+        forged.truncate(forged.len() - 4);
+        forged.extend([4, 9, 5, 9, 3]);
+        assert_eq!(Moment::decode(&forged), Ok(joined));
+    }
+
+    /// Each read carries the whole moment.
+    #[test]
+    fn a_full_moment_is_small() {
+        let len = listing((1_000..).take(RANGES_MAX)).encode().unwrap().len();
+        assert!(len < 2_200, "{len} bytes");
     }
 }

@@ -17,7 +17,6 @@ use latitude_range::{
     Cause, Change, EXPIRE_KEYS_MAX, Reader, Refusal, Rewind, ValueRow, ValueType,
 };
 use latitude_rpc::pb::v1;
-use latitude_storage::Tier;
 use latitude_types::{
     CommitTimestamp, Error, Key, KeySpan, Level, Outcome, RangeId, Reason, Timestamp,
 };
@@ -29,6 +28,7 @@ use super::locks::{self, oldest_lock};
 use super::page::SHORT_ROWS_MAX;
 use super::{Observed, marks_of_page, read_scan, span_of_page};
 use crate::kv::at_moment::empty_result;
+use crate::kv::disk::Pass;
 use crate::kv::get_many::check_size;
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
@@ -58,8 +58,10 @@ impl Serving<'_> {
         Box::pin(async move {
             let sent = self.request.moment.as_deref().expect("the request has a moment");
             let (range, mut moment) = (self.handle.id(), sent.clone());
-            let ahead = async { Ok(self.prepare_ahead(sent).await) };
-            let (needed, ahead) = futures::future::try_join(self.prepare(sent), ahead).await?;
+            let looks_ahead = self.saves_round_trips(sent);
+            let ahead =
+                async { Ok(if looks_ahead { self.prepare_ahead(sent).await } else { Vec::new() }) };
+            let (needed, mut ahead) = futures::future::try_join(self.prepare(sent), ahead).await?;
             match sent.listed().is_empty() {
                 // No result depends on the time yet.
                 true => moment.list(range, needed),
@@ -72,6 +74,10 @@ impl Serving<'_> {
                     None
                 }
             };
+            // The following ranges share this run, instead of costing one each.
+            if rows.is_none() && !looks_ahead && !sent.is_listed(range) {
+                ahead = Box::pin(self.prepare_ahead(sent)).await;
+            }
             for (following, needed) in ahead {
                 match rows {
                     Some(_) => moment.list_if_covered(following, needed),
@@ -88,7 +94,7 @@ impl Serving<'_> {
             let handle = self.handle;
             // This comes first, so that the history has the rows of any time that the read may choose.
             handle.group.feed().keep_history();
-            let is_listed = moment.listed().contains(&handle.id());
+            let is_listed = moment.is_listed(handle.id());
             if moment.level() == Level::Sequential {
                 handle.closed_timestamps.record_read();
                 handle.group.wake();
@@ -109,6 +115,17 @@ impl Serving<'_> {
         })
     }
 
+    /// Whether this read must wait, although an earlier page could have spared it that by preparing the range. Only
+    /// such a read prepares the following ranges. This is then false for them, so their pages do not repeat the work.
+    fn saves_round_trips(&self, moment: &Moment) -> bool {
+        let is_behind = !self.has_reached(moment.time());
+        if moment.is_listed(self.handle.id()) {
+            return is_behind;
+        }
+        // At strict, a range that stays unlisted catches up for each of its reads.
+        moment.covers(last_entry(self.handle)) || (is_behind && moment.level() == Level::Sequential)
+    }
+
     /// Prepares the following ranges of a long scan that has just crossed a bound. Otherwise each could cost a round
     /// trip and a run. Returns the results of those that were ready in time.
     async fn prepare_ahead(&self, moment: &Moment) -> Vec<(RangeId, Timestamp)> {
@@ -120,9 +137,7 @@ impl Serving<'_> {
             };
             is_at_bound && scan.rows_max > SHORT_ROWS_MAX && !moment.listed().is_empty()
         });
-        let is_ready =
-            moment.listed().contains(&self.handle.id()) && self.has_reached(moment.time());
-        if !continues || is_ready {
+        if !continues {
             return Vec::new();
         }
         let (until, mut running) = (self.close_by(), Vec::new());
@@ -176,13 +191,13 @@ impl Serving<'_> {
     /// Reads from a replica that has reached the moment. No new lock can be older, so each wait is for other locks.
     async fn rows_at(&self, moment: &Moment) -> Result<Rewound, Error> {
         let (time, is_strict) = (moment.time(), moment.level() == Level::Strict);
-        let is_listed = moment.listed().contains(&self.handle.id());
+        let is_listed = moment.is_listed(self.handle.id());
         // A transaction that locks at the moment takes effect later, but it decides whether a reply is exact.
         let locked_before = if is_strict { time.next() } else { time };
         loop {
             // Taken before the snapshot, which therefore has the outcome of each earlier lock that is missing here.
             let open = Arc::clone(&self.handle.group.locks().borrow());
-            let read = self.read_base(move |serving, tier| serving.rewind(tier, time, is_listed));
+            let read = self.read_base(move |serving, pass| serving.rewind(pass, time, is_listed));
             let rows = match read.await? {
                 Rewound::Rows(rows) => rows,
                 later @ Rewound::Later(_) => return Ok(later),
@@ -203,11 +218,11 @@ impl Serving<'_> {
     }
 
     /// Reads one snapshot as it was at `time`.
-    fn rewind(&self, tier: Tier, time: Timestamp, is_listed: bool) -> Result<Rewound, Error> {
+    fn rewind(&self, pass: Pass<'_>, time: Timestamp, is_listed: bool) -> Result<Rewound, Error> {
         let feed = self.handle.group.feed();
         // In an unlisted range, a later row may be an acknowledged write from a leader with a fast clock.
         let lookup = |key: &Key| if is_listed { feed.replaced_after(key, time) } else { None };
-        let base = self.base(tier);
+        let base = self.base(pass);
         let reader = base.reader().map_err(internal)?;
         if !self.request.routing_key().is_in(&reader.meta().span) {
             return Err(Refusal::Moved.into_error());
@@ -320,7 +335,7 @@ impl Serving<'_> {
         let reply = v1::MomentReply {
             moment: moment.encode()?.into(),
             run_again: rows.is_none(),
-            exact: is_strict && is_log_position && moment.listed().contains(&self.handle.id()),
+            exact: is_strict && is_log_position && moment.is_listed(self.handle.id()),
         };
         let mut session = Token::new(moment.session().cluster);
         let result = match rows {

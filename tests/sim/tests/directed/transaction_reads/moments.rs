@@ -13,7 +13,9 @@ use tokio::time::sleep;
 use tokio::try_join;
 
 use super::super::read_ahead::ROUND_TRIP;
-use super::super::script::{SECOND, Script, command, get, layout, play, put, regions, split_at};
+use super::super::script::{
+    SECOND, Script, command, get, layout, play, put, quiet, regions, split_at,
+};
 use super::{
     DELAY, TRANSFER, commit, fill, get_many, half_finished, scan_from, sequential, strict, text,
     with_slow_link,
@@ -55,6 +57,21 @@ impl<'a> Function<'a> {
 
     async fn get(&mut self, keys: &[&'static str], expected: &str) -> Result<()> {
         self.expect(get_many(keys), expected).await.map(drop)
+    }
+
+    /// The number of ranges that a page of a scan wakes, in an idle cluster.
+    async fn ranges_woken_by(&mut self, scan: wire::Scan, expected: &str) -> Result<usize> {
+        let replicas = self.script.until_quiet().await?;
+        self.expect(Operation::Scan(scan), expected).await?;
+        Ok((replicas - self.script.on(quiet).await).div_ceil(3))
+    }
+
+    /// Makes a moment with one range look as if the function had read 511 more.
+    fn fill_optional_list(&mut self) {
+        let [start @ .., 1, range] = &self.moment[..] else { panic!("it lists several ranges") };
+        let two_bytes = |number: u16| [number as u8 | 0x80, (number >> 7) as u8];
+        let others: Vec<_> = (1_000..1_511).flat_map(two_bytes).collect();
+        self.moment = [start, &two_bytes(512), &[*range], &others].concat().into();
     }
 }
 
@@ -236,6 +253,59 @@ fn between_regions_a_strict_function_takes_few_trips_and_a_sequential_one_none()
         begin().get(&["a", "b", "d"], "none new new").await?;
         script.on(move |cluster| cluster.isolate(node)).await;
         begin().get(&["a", "b", "d"], "none new new").await
+    });
+}
+
+/// Otherwise each page of a scan would make the next 64 ranges catch up again.
+#[test]
+fn a_page_prepares_the_following_ranges_only_if_the_moment_can_list_them() {
+    play(layout(50, 3), split_at(&["b", "c", "d", "e", "f"]), async |script| {
+        for key in ["b1", "b2", "b3"] {
+            script.strict().put(key, "old").await?;
+        }
+        let mut function = Function::new(script, 1, Level::Strict);
+        function.get(&["a"], "none, exact").await?;
+        let (mut busy, mut full) = (function.clone(), function.clone());
+        let first_row = || wire::Scan { max_bytes: 1, ..scan_from("b") };
+        assert_eq!(function.ranges_woken_by(first_row(), r"b1=old ..b1\x00").await?, 5);
+        assert_eq!(function.ranges_woken_by(scan_from("c"), "..d").await?, 0);
+
+        full.fill_optional_list();
+        assert_eq!(full.ranges_woken_by(scan_from("c"), "..d").await?, 1);
+        script.strict().put("b3", "new").await?;
+        assert_eq!(busy.ranges_woken_by(first_row(), r"b1=old ..b1\x00").await?, 1);
+
+        // Even a full list takes all ranges that can share a run.
+        script.strict().put("e", "new").await?;
+        assert_eq!(full.ranges_woken_by(scan_from("b"), "again").await?, 5);
+        assert_eq!(full.ranges_woken_by(scan_from("e"), "e=new ..f").await?, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn between_regions_the_idle_ranges_of_a_scan_share_one_round_trip() {
+    play(regions(51), split_at(&["b", "c", "d", "e"]), async |script| {
+        let [node, ..] = script.nearest_first().await;
+        for (level, is_full) in
+            [(Level::Strict, false), (Level::Sequential, false), (Level::Sequential, true)]
+        {
+            // The moment is ahead of the closed timestamps of the other ranges.
+            script.until_quiet().await?;
+            let token = script.send(node, Level::Strict, put("a", "new")).await?.token;
+            let mut function = Function { token, ..Function::new(script, node, level) };
+            function.get(&["a"], if level == Level::Strict { "new, exact" } else { "new" }).await?;
+            if is_full {
+                function.fill_optional_list();
+            }
+            let started = script.host.now();
+            for (start, page) in [("b", "..c"), ("c", "..d"), ("d", "..e"), ("e", "")] {
+                function.expect(Operation::Scan(scan_from(start)), page).await?;
+            }
+            let took = script.host.now() - started;
+            ensure!(took < 3 * ROUND_TRIP, "{level}, full {is_full}: {took:?}");
+        }
+        Ok(())
     });
 }
 
