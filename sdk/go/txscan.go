@@ -77,12 +77,14 @@ func (tx *Tx) remember(name string, entries []Entry, rows map[string]*pb.Row) {
 	}
 }
 
-// protect adds conditions on spans. An earlier mark also protects the later scans within its span.
+// protect adds the conditions of one scan. An earlier mark also protects the later scans within its
+// span. The spans of one scan are disjoint, and are not compared with each other.
 func (tx *Tx) protect(name string, marks []*pb.SpanMark) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+	earlier := tx.conditions
 	for _, mark := range marks {
-		isProtected := slices.ContainsFunc(tx.conditions, func(condition *pb.CommitCondition) bool {
+		isProtected := slices.ContainsFunc(earlier, func(condition *pb.CommitCondition) bool {
 			known := condition.Condition.GetSpan()
 			return known != nil && known.KeyspaceId == mark.KeyspaceId && known.Mark <= mark.Mark &&
 				spanOf(known).covers(spanOf(mark))

@@ -182,8 +182,7 @@ class Buffer:
             self._abandon_moment_if(lambda written: written.has_key_in(name, scan.span))
             buffered = self._writes_in(name, scan)
             entries, marks = await _scan.marked(read, scan, buffered, needs_marks=self._has_commit)
-            for mark in marks:
-                self._protect(name, mark)
+            self._protect(name, marks)
             for entry in entries:
                 if not scan.keys_only and entry.key not in buffered:
                     # The caller may change its entry.
@@ -293,13 +292,18 @@ class Buffer:
     def _span_conditions(self) -> list[pb.CommitCondition]:
         return [pb.CommitCondition(keyspace=name, condition=pb.Condition(span=mark)) for name, _, mark in self._marks]
 
-    def _protect(self, name: str, mark: pb.SpanMark) -> None:
-        """Adds a condition, unless an earlier one implies it. So a repeated scan does not count against the limits."""
-        span = _scan.span_of(mark)
-        for _, known_span, known in self._marks:
-            if known_span.covers(span) and known.keyspace_id == mark.keyspace_id and known.mark <= mark.mark:
-                return
-        self._marks.append((name, span, mark))
+    def _protect(self, name: str, marks: list[pb.SpanMark]) -> None:
+        """Adds the conditions of one scan, except those that an earlier scan implies.
+
+        So a repeated scan does not count against the limits. The spans of one scan are disjoint, and are not compared
+        with each other.
+        """
+        earlier = self._marks.copy()
+        for mark in marks:
+            span = _scan.span_of(mark)
+            covering = (known for _, known_span, known in earlier if known_span.covers(span))
+            if not any(known.keyspace_id == mark.keyspace_id and known.mark <= mark.mark for known in covering):
+                self._marks.append((name, span, mark))
 
     def _writes_in(self, name: str, scan: Scan) -> dict[bytes, pb.GetResult]:
         """The writes that can affect the result of a scan. Once puts fill its limit, further ones cannot."""

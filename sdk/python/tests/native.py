@@ -20,6 +20,7 @@ from unittest.mock import patch
 
 import latitude
 from latitude import ops
+from latitude._span import Span
 
 URL, ADDRESS, BINARY = sys.argv.pop(1), f"127.0.0.1:{sys.argv.pop(1)}", sys.argv.pop(1)
 HOUR = timedelta(hours=1)
@@ -95,6 +96,20 @@ class Calls(unittest.TestCase):
         self.db.put("w", "v")
         self.assertTrue(read.next(60) and further.next(60) and unread.next(60))
         self.assertIs(read._inner._frames, frames, "the watch had to reconnect")
+
+    def test_a_transaction_does_not_compare_the_spans_of_one_scan(self) -> None:
+        self.db.create_keyspace("spans", ranges=4)
+        spans = self.db.keyspace("spans")
+        covers = self.enterContext(patch.object(Span, "covers", autospec=True, side_effect=Span.covers))
+
+        def scan_twice(tx: latitude.Transaction) -> None:
+            covers.reset_mock()
+            tx.scan(spans)
+            covers.assert_not_called()
+            tx.scan(spans)
+            self.assertEqual(len(tx._buffer._marks), 4)
+
+        self.db.transaction(scan_twice)
 
     def test_an_observer_times_out_and_ends(self) -> None:
         with self.db.observe("election") as observer:

@@ -238,10 +238,12 @@ export class Transaction {
     const read = (value: pb.Scan) => this.#send(name, { case: "scan", value });
     const { entries, marks } = await marked(read, scan, this.#writesIn(name, scan), this.#hasCommit);
     this.#checkOpen();
+    // The spans of one scan are disjoint, and are not compared with each other.
+    const earlier = [...this.#spans];
     for (const span of marks) {
       // An earlier mark also protects the later scans within its span.
       const implies = (known: pb.SpanMark) => known.keyspaceId === span.keyspaceId && known.mark <= span.mark && covers(known, span);
-      if (!this.#spans.some((known) => implies(known.span))) this.#spans.push({ keyspace: name, span });
+      if (!earlier.some((known) => implies(known.span))) this.#spans.push({ keyspace: name, span });
     }
     for (const seen of scan.keysOnly ? [] : entries) {
       const target = address(name, seen.key);

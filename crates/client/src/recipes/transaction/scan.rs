@@ -88,11 +88,9 @@ impl Tx {
         };
         let mut buffer = self.buffer.lock();
         buffer.check_open()?;
-        for span in spans {
-            if let Some(keys) = span.keys.intersection(&decisive) {
-                buffer.require(Scanned { keys, ..span });
-            }
-        }
+        let narrow =
+            |span: Scanned| Some(Scanned { keys: span.keys.intersection(&decisive)?, ..span });
+        buffer.require(spans.into_iter().filter_map(narrow).collect());
         if scan.has_values() {
             buffer.remember(keyspace, &entries);
         }
@@ -215,11 +213,11 @@ impl Buffer {
         }
     }
 
-    /// Adds a condition, unless an earlier one implies it. So a repeated scan does not count against the limits.
-    fn require(&mut self, span: Scanned) {
-        if !self.spans.iter().any(|earlier| earlier.implies(&span)) {
-            self.spans.push(span);
-        }
+    /// Adds the conditions of one scan, except those that an earlier scan implies. So a repeated scan does not count
+    /// against the limits. The spans of one scan are disjoint, and are not compared with each other.
+    fn require(&mut self, mut spans: Vec<Scanned>) {
+        spans.retain(|span| !self.spans.iter().any(|earlier| earlier.implies(span)));
+        self.spans.extend(spans);
     }
 }
 
