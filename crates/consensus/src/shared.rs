@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use latitude_range::FoldCacheTable;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 use crate::apply::feed::ChangeBuffers;
 use crate::apply::floors::FloorsInUse;
@@ -20,6 +22,8 @@ pub struct SharedState {
     stages: Stages,
     /// A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) fold_cache: Arc<FoldCacheTable>,
+    /// One permit for each replica that may apply changes of large collections at a time. No request uses them.
+    pub(crate) large_applies: Arc<Semaphore>,
     change_buffers: ChangeBuffers,
     expiry_hints: Arc<Hints>,
     floors_in_use: Arc<FloorsInUse>,
@@ -38,10 +42,12 @@ impl Default for SharedState {
 impl SharedState {
     /// Empty caches, with the log limits of `settings`.
     pub fn new(settings: &SnapshotSettings, background: BackgroundBudget) -> Self {
+        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self {
             background: Arc::new(background),
             stages: Stages::default(),
             fold_cache: Arc::default(),
+            large_applies: Arc::new(Semaphore::new((threads / 2).max(2))),
             change_buffers: ChangeBuffers::default(),
             expiry_hints: Arc::default(),
             floors_in_use: Arc::default(),

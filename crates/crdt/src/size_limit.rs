@@ -12,7 +12,7 @@
 use latitude_types::OperationId;
 
 use crate::value::by_name;
-use crate::{Edit, Element, Op, State, ValueType};
+use crate::{Content, Edit, Element, Op, State, ValueType};
 
 /// A key that holds more than this many bytes of siblings, elements or fields, with their ids, accepts no
 /// more of them. A key below the limit accepts another one of any length.
@@ -22,6 +22,18 @@ pub const CONTENT_LEN_MAX: usize = 4 << 20;
 const ELEMENT_LEN: usize = 48;
 
 impl State {
+    /// See [`Content::has_room_for`].
+    pub fn has_room_for(
+        &self,
+        value_type: ValueType,
+        op: &Op,
+        removed_ids: &[OperationId],
+    ) -> bool {
+        self.content.has_room_for(value_type, op, removed_ids)
+    }
+}
+
+impl Content {
     /// Whether the key has room for a write. The write replaces the siblings that it lists, or the element or
     /// field that it changes.
     ///
@@ -78,7 +90,6 @@ mod tests {
     use latitude_types::{ClientId, OperationKind, Timestamp};
 
     use super::*;
-    use crate::Content;
 
     fn id(sequence: u64) -> OperationId {
         let (birth, client) = (Timestamp::from_ms(1), ClientId([1; 16]));

@@ -98,22 +98,21 @@ impl Content {
 }
 
 impl State {
-    /// Returns this state of the base with the deltas merged into it, in any order. The base and its ids do not change.
+    /// Returns this state of the base with the deltas merged into it, in any order. The ids of the base do not change.
     ///
     /// # Errors
     /// The same as [`State::merge`].
     pub fn with_deltas<'w, I: Ids>(
-        &self,
+        mut self,
         value_type: ValueType,
         ids: &I,
         deltas: impl IntoIterator<Item = Write<'w>>,
     ) -> Result<State, MergeError<I::Error>> {
-        let mut state = self.clone();
         let mut ids = Transient::new(ids);
         for delta in deltas {
-            state.merge(value_type, &delta, &mut ids)?;
+            self.merge(value_type, &delta, &mut ids)?;
         }
-        Ok(state)
+        Ok(self)
     }
 
     /// Returns the value for a reader.

@@ -119,10 +119,9 @@ proptest! {
     ) {
         let (base, rest) = writes.split_at(folded.min(writes.len()));
         let (mut state, mut ids) = merged(value_type, base);
-        let before = (state.clone(), ids.clone());
         // Folded deltas may still be in the overlay: their ids are known.
-        let view = state.with_deltas(value_type, &ids, shuffled.iter().map(Local::write)).unwrap();
-        prop_assert_eq!(&(state.clone(), ids.clone()), &before);
+        let deltas = shuffled.iter().map(Local::write);
+        let view = state.clone().with_deltas(value_type, &ids, deltas).unwrap();
         merge_all(value_type, &mut state, &mut ids, rest);
         prop_assert_eq!(view, state);
     }

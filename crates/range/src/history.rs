@@ -135,7 +135,12 @@ impl<'a> Rewind<'a> {
     }
 
     /// The earlier row of a key that has `current` in the snapshot.
-    pub(crate) fn row(&self, key: &Key, current: ValueRow) -> Result<Option<ValueRow>, ApplyError> {
+    pub(crate) fn row(
+        &self,
+        key: &Key,
+        current: ValueRow,
+        decode: impl Fn(&[u8]) -> Result<ValueRow, ApplyError>,
+    ) -> Result<Option<ValueRow>, ApplyError> {
         // By commit timestamp, a transaction would be visible only in the ranges that finished it early.
         let is_visible = |row: &ValueRow| row.changed() <= self.time;
         let (row, is_replaced_by_finish) = if is_visible(&current) {
@@ -144,7 +149,7 @@ impl<'a> Rewind<'a> {
             // The history may be ahead of the snapshot, and past a sweep that the snapshot's metadata lacks.
             match (self.lookup)(key).filter(|replaced| replaced.until <= current.changed()) {
                 Some(Replaced { row, is_by_finish, .. }) => {
-                    (row.as_deref().map(ValueRow::decode).transpose()?, is_by_finish)
+                    (row.as_deref().map(decode).transpose()?, is_by_finish)
                 }
                 None => (Some(current), false),
             }

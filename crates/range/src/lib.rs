@@ -18,14 +18,15 @@
 //! | subject | modules |
 //! | --- | --- |
 //! | stored formats | `entry`, `thin`, `command`, `extension`, `delta`, `row`, `meta`, `codec` |
-//! | applying an entry (start here) | `range`, `staged`, `read_set`, `merge`, `split`, `result` |
+//! | applying an entry (start here) | `range`, `staged`, `open_rows`, `read_set`, `merge`, `split`, `result` |
 //! | retried writes | `ids`, `id_rows` |
 //! | local writes | `overlay`, `fold`, `fold_cache` |
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
-//! | reads and watches | `reader`, `query`, `history`, `changes`, `feed`, `position` |
+//! | reads and watches | `reader`, `decoder`, `query`, `history`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
+//! | the size limit of a keyspace | `growth` |
 //! | copying and comparing replicas | `image`, `audit` |
 //!
 //! This crate knows nothing of Raft, RocksDB, leadership or the current time.
@@ -34,6 +35,7 @@ mod audit;
 mod changes;
 mod codec;
 mod command;
+mod decoder;
 mod delta;
 mod entry;
 mod expiry;
@@ -44,6 +46,7 @@ mod fold_cache;
 #[cfg(test)]
 mod fuzz;
 mod garbage;
+mod growth;
 mod history;
 mod id_rows;
 mod ids;
@@ -53,6 +56,7 @@ mod key_locks;
 mod lock;
 mod merge;
 mod meta;
+mod open_rows;
 mod overlay;
 mod position;
 mod query;
@@ -84,6 +88,7 @@ pub use codec::{DecodeError, encode_between};
 pub use command::{
     Audit, Condition, Expire, Precondition, Split, Sweep, Transaction, TransactionWrite,
 };
+pub use decoder::{Allowance, Decoder, SMALL_WORK_BYTES_MAX, SharedRows};
 pub use delta::Delta;
 pub use entry::{
     Accesses, Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write,
@@ -94,6 +99,7 @@ pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
 pub use fold_cache::{FoldCache, FoldCacheTable};
 pub use garbage::{Garbage, GarbageRow};
+pub use growth::{Prospect, counted_bytes};
 pub use history::{History, Replaced, Rewind};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};

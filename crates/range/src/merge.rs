@@ -1,5 +1,7 @@
 //! Merges writes into the rows of a key: log writes at their log position, and folded deltas.
 
+use std::borrow::Cow;
+
 use latitude_crdt::{
     Content, MergeError, Op, Outcome, Returns, State, Value, ValueType, Write, WritePosition,
 };
@@ -39,8 +41,8 @@ pub(crate) type Logged = Result<(WriteResult, Dependencies), Refusal>;
 
 /// The result of merging a write.
 enum Merged {
-    /// The key's new row.
-    Into(ValueRow),
+    /// The key has a new row, or has kept its row.
+    Into(Stored),
     /// The condition did not hold. Carries the dependencies of the value that was found.
     Mismatch { found: Option<WriteTime>, deps: Dependencies },
     /// The sum would have been out of bounds. Carries the dependencies of the value that was found.
@@ -49,20 +51,55 @@ enum Merged {
     Full,
 }
 
+/// The parts of a key's row that the result of a write reveals.
+struct Stored {
+    version: WriteTime,
+    /// Zero unless the key is a counter.
+    sum: i64,
+    deps: Dependencies,
+}
+
+impl From<ValueRow> for Stored {
+    fn from(row: ValueRow) -> Self {
+        let sum = match row.read(ValueType::Counter) {
+            Value::Counter(sum) => sum.unwrap_or_default(),
+            _ => 0,
+        };
+        Self { version: row.version, sum, deps: row.deps }
+    }
+}
+
 /// The row that a write is merged into.
 struct Target<'a> {
     key: &'a Key,
     row_key: Vec<u8>,
     /// Only folds into registers use the cache.
     cache: Option<&'a FoldCache>,
+    /// Whether the old row is still staged or stored, so that a history can keep it.
+    is_readable: bool,
 }
 
 /// A key before a write.
 enum Loaded {
     /// The write leaves this row as it is.
     Kept(ValueRow),
+    /// The key has no room for the write.
+    Full,
     /// The parts of the old row that the new row depends on.
     Previous { state: State, deps: Option<Dependencies>, lifetime: Lifetime },
+}
+
+impl Loaded {
+    fn previous(row: Option<ValueRow>, lifetime: Lifetime) -> Self {
+        let Some(ValueRow { version, content, deps, .. }) = row else {
+            return Self::Previous { state: State::default(), deps: None, lifetime };
+        };
+        Self::Previous {
+            state: State { version: Some(version), content },
+            deps: Some(deps),
+            lifetime,
+        }
+    }
 }
 
 impl MergeContext {
@@ -109,13 +146,15 @@ impl MergeContext {
         key: &Key,
         op: &Op,
         deps: &mut Dependencies,
-        staged: &Staged<'_>,
+        staged: &mut Staged<'_>,
     ) -> Result<Vec<bool>, ApplyError> {
         match op {
             Op::Edit(edit) if edit.report => {
-                let row = self.stored(key, staged)?;
-                row.iter().for_each(|row| deps.join(&row.deps));
-                Ok(edit.found_in(&row.map(|row| row.content).unwrap_or_default()))
+                let Some(row) = self.peek(key, staged)? else {
+                    return Ok(edit.found_in(&Content::Deleted));
+                };
+                deps.join(&row.deps);
+                Ok(edit.found_in(&row.content))
             }
             _ => Ok(Vec::new()),
         }
@@ -136,11 +175,7 @@ impl MergeContext {
             Merged::OutOfBounds { found, deps } => (WriteResult::OutOfBounds { found }, deps),
             Merged::Into(row) => match write.op.traits().returns {
                 Returns::Sum => {
-                    let sum = match row.read(self.value_type) {
-                        Value::Counter(sum) => sum.unwrap_or_default(),
-                        _ => 0,
-                    };
-                    (WriteResult::Added { version: row.version, sum }, row.deps)
+                    (WriteResult::Added { version: row.version, sum: row.sum }, row.deps)
                 }
                 // A client whose condition held has learnt the previous value.
                 Returns::Comparison => (WriteResult::Written { version: row.version }, row.deps),
@@ -176,8 +211,26 @@ impl MergeContext {
         key: &Key,
         staged: &Staged<'_>,
     ) -> Result<Option<ValueRow>, ApplyError> {
-        let row = staged.get(&key::base::value_key(self.keyspace, key))?;
-        Ok(row.as_deref().map(ValueRow::decode).transpose()?)
+        staged.value_row(&key::base::value_key(self.keyspace, key))
+    }
+
+    /// Like [`Self::current`], but decodes a collection only once in a batch, and does not copy it.
+    pub(crate) fn peek<'s>(
+        &self,
+        key: &Key,
+        staged: &'s mut Staged<'_>,
+    ) -> Result<Option<Cow<'s, ValueRow>>, ApplyError> {
+        if !staged.keeps_open(self.value_type) {
+            return Ok(self.current(key, staged)?.map(Cow::Owned));
+        }
+        Ok(staged.open(&key::base::value_key(self.keyspace, key))?.map(Cow::Borrowed))
+    }
+
+    /// A local write was already accepted, so it is folded in any case.
+    fn has_room(&self, row: Option<&ValueRow>, write: &Write<'_>) -> bool {
+        let absent = Content::Deleted;
+        let content = row.map_or(&absent, |row| &row.content);
+        write.logged.is_none() || content.has_room_for(self.value_type, write.op, write.removed_ids)
     }
 
     /// Whether the new row does not depend on the old one: an unconditional log write to a register.
@@ -214,17 +267,16 @@ impl MergeContext {
         let cache = staged
             .cache
             .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
-        let target = Target { key, row_key, cache };
-        let (mut state, old_deps, before) = match self.load(&target, write, ttl_ms, staged)? {
-            Loaded::Kept(row) => return Ok(Merged::Into(row)),
+        let mut target = Target { key, row_key, cache, is_readable: true };
+        let loaded = match staged.keeps_open(self.value_type) {
+            true => self.load_open(&mut target, write, staged)?,
+            false => self.load(&target, write, ttl_ms, staged)?,
+        };
+        let (mut state, old_deps, before) = match loaded {
+            Loaded::Kept(row) => return Ok(Merged::Into(row.into())),
+            Loaded::Full => return Ok(Merged::Full),
             Loaded::Previous { state, deps, lifetime } => (state, deps, lifetime),
         };
-        // A local write was already accepted, so it is folded in any case.
-        if write.logged.is_some()
-            && !state.has_room_for(self.value_type, write.op, write.removed_ids)
-        {
-            return Ok(Merged::Full);
-        }
         let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
         let outcome = state.merge(self.value_type, write, &mut ids).map_err(into_apply_error)?;
         match outcome {
@@ -257,6 +309,23 @@ impl MergeContext {
         Ok(Merged::Into(self.store(target, row, before, cause, staged)))
     }
 
+    /// Takes a collection out of the open rows, unless it is full. Its writes have no conditions, so the caller
+    /// always stores a new row.
+    fn load_open(
+        &self,
+        target: &mut Target<'_>,
+        write: &Write<'_>,
+        staged: &mut Staged<'_>,
+    ) -> Result<Loaded, ApplyError> {
+        if !self.has_room(staged.open(&target.row_key)?, write) {
+            return Ok(Loaded::Full);
+        }
+        let (row, is_readable) = staged.take_open(&target.row_key, self.at.commit_ts.time).unzip();
+        target.is_readable = is_readable.unwrap_or(true);
+        let lifetime = Lifetime::of(row.as_ref());
+        Ok(Loaded::previous(row, lifetime))
+    }
+
     /// Reads as much of the old row as the write needs. Takes the key out of the cache, and expires a due register
     /// that it reads for its value.
     fn load(
@@ -278,19 +347,20 @@ impl MergeContext {
             Some(row) if self.keeps(&row, write) => return Ok(Loaded::Kept(row)),
             found => found,
         };
+        if !self.has_room(found.as_ref(), write) {
+            return Ok(Loaded::Full);
+        }
         // A write with a TTL needs the old expiry even if it overwrites, or each refresh would add a hint.
         let lifetime = match ttl_ms.is_some() && self.overwrites(write) {
             true => Lifetime::of(self.stored(target.key, staged)?.as_ref()),
             false => Lifetime::of(found.as_ref()),
         };
-        // Moved, not cloned: a set may be large.
-        let (state, deps) = match found {
-            None => (State::default(), superseded.map(|(_, deps)| deps)),
-            Some(ValueRow { version, content, deps, .. }) => {
-                (State { version: Some(version), content }, Some(deps))
+        Ok(match superseded {
+            Some((_, deps)) => {
+                Loaded::Previous { state: State::default(), deps: Some(deps), lifetime }
             }
-        };
-        Ok(Loaded::Previous { state, deps, lifetime })
+            None => Loaded::previous(found, lifetime),
+        })
     }
 
     /// Stages the row after a touch. That is a change, although a register keeps its version.
@@ -304,11 +374,12 @@ impl MergeContext {
     ) {
         let mut row = ValueRow { commit_ts: self.at.commit_ts, ordinal: self.at.ordinal, ..row };
         staged.fit_in_row(&mut row.deps);
-        let target = Target { key, row_key: key::base::value_key(self.keyspace, key), cache: None };
+        let row_key = key::base::value_key(self.keyspace, key);
+        let target = Target { key, row_key, cache: None, is_readable: true };
         self.store(target, row, Lifetime { version: None, expires: old_expiry }, cause, staged);
     }
 
-    /// Stages the new row with its hint and its change. Returns the row, or its tombstone if it is already due.
+    /// Stages the new row with its hint and its change. If it is already due, stages its tombstone.
     fn store(
         &self,
         target: Target<'_>,
@@ -316,15 +387,17 @@ impl MergeContext {
         before: Lifetime,
         cause: Cause,
         staged: &mut Staged<'_>,
-    ) -> ValueRow {
-        let Target { key, row_key, cache } = target;
+    ) -> Stored {
+        let Target { key, row_key, cache, is_readable } = target;
         if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
-            return self.expire(key, row, staged);
+            return self.expire(key, row, staged).into();
         }
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
         }
-        staged.keep_replaced(key, &row_key, &row);
+        if is_readable {
+            staged.keep_replaced(key, &row_key, &row);
+        }
         // Below `LOSING_FOLDS_LEVEL`, a fold that loses gets here. It changes no value.
         if self.value_type != ValueType::Register || before.version != Some(row.version) {
             staged.record(key, &row, self.at.commit_ts, cause);
@@ -335,16 +408,19 @@ impl MergeContext {
         if !row.exists() || !row.deps.seen.by_node.is_empty() {
             staged.litter(key);
         }
-        match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
-            true => staged.delete(row_key),
-            false => {
-                staged.put(row_key.clone(), row.encode());
-                if let Some(cache) = cache {
-                    cache.insert(&row_key, row.version, &row.deps);
-                }
+        if row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
+            staged.delete(row_key);
+        } else if staged.keeps_open(self.value_type) {
+            let stored = Stored { version: row.version, sum: 0, deps: row.deps.clone() };
+            staged.put_open(row_key, row);
+            return stored;
+        } else {
+            staged.put(row_key.clone(), row.encode());
+            if let Some(cache) = cache {
+                cache.insert(&row_key, row.version, &row.deps);
             }
         }
-        row
+        row.into()
     }
 }
 
@@ -365,6 +441,8 @@ impl Delta {
         }
         let commit_ts =
             meta.last_commit_ts.max(CommitTimestamp { time: self.origin_ts, node: self.origin });
+        // Salvage continues after an error.
+        staged.encode_each_write();
         MergeContext::new(meta, commit_ts, FOLDED).fold(self, staged)
     }
 }

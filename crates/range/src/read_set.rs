@@ -11,6 +11,7 @@ use crate::entry::{Body, Entry, Operation, SegmentDelta};
 use crate::fold_cache::FoldCache;
 use crate::merge::replaces_value;
 use crate::meta::RangeMeta;
+use crate::step::Step;
 
 /// The keys of the rows that a range will probably read for some entries.
 pub struct ReadSet<'a> {
@@ -18,12 +19,13 @@ pub struct ReadSet<'a> {
     cache: &'a FoldCache,
     row_keys: Vec<Vec<u8>>,
     has_history: bool,
+    has_spans: bool,
 }
 
 impl<'a> ReadSet<'a> {
     /// Starts an empty set for a replica.
     pub fn new(meta: &'a RangeMeta, cache: &'a FoldCache) -> Self {
-        Self { meta, cache, row_keys: Vec::new(), has_history: false }
+        Self { meta, cache, row_keys: Vec::new(), has_history: false, has_spans: false }
     }
 
     /// Includes the rows that the entries overwrite, if `has_history`.
@@ -42,6 +44,11 @@ impl<'a> ReadSet<'a> {
             Body::Expire(expire) => expire.keys.iter().for_each(|key| self.add_key(key)),
             _ => {}
         }
+    }
+
+    /// Whether the entries also check spans, whose rows it cannot name.
+    pub fn has_spans(&self) -> bool {
+        self.has_spans
     }
 
     /// The keys of the rows, ascending and distinct.
@@ -68,6 +75,12 @@ impl<'a> ReadSet<'a> {
             for write in &transaction.writes {
                 self.add_write(&write.key, &write.op, write.ttl_ms);
             }
+            self.has_spans |= transaction.marked_spans().next().is_some();
+        } else if self.meta.value_type.has_elements()
+            && let Ok(Some(Step::Finish { keys, .. } | Step::EarlyFinish { keys, .. })) =
+                operation.step()
+        {
+            keys.iter().for_each(|key| self.add_key(key));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Ids, Op, Value, ValueType, repeated_removals};
+use latitude_crdt::{Content, Ids, Op, State, Value, ValueType, repeated_removals};
 use latitude_storage::{Column, Kind, Scan, Tier, View, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OperationId, OriginTimestamps, RangeId,
@@ -11,6 +11,7 @@ use latitude_types::{
 };
 
 use crate::command::Sweep;
+use crate::decoder::{Decoder, SMALL_WORK_BYTES_MAX};
 use crate::delta::Delta;
 use crate::expiry::Lifetime;
 use crate::extension::Extension;
@@ -36,6 +37,7 @@ pub struct Reader<'a> {
     inspect: Option<Inspect<'a>>,
     rewind: Option<&'a Rewind<'a>>,
     tier: Tier,
+    decoder: Decoder<'a>,
 }
 
 type Inspect<'a> = &'a (dyn Fn(&RangeMeta, &Key, &ValueRow) + Sync);
@@ -117,6 +119,7 @@ impl<'a> Reader<'a> {
             inspect: None,
             rewind: None,
             tier: Tier::Disk,
+            decoder: Decoder::Unlimited,
         }
     }
 
@@ -124,6 +127,12 @@ impl<'a> Reader<'a> {
     /// that the caller repeats it on a thread that serves no other request.
     pub fn in_tier(self, tier: Tier) -> Self {
         Self { tier, ..self }
+    }
+
+    /// Sets how it decodes collections. The work for a register or a counter does not depend on its size, except
+    /// for one copy.
+    pub fn decoding(self, decoder: Decoder<'a>) -> Self {
+        if self.meta.value_type.has_elements() { Self { decoder, ..self } } else { self }
     }
 
     /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
@@ -185,6 +194,20 @@ impl<'a> Reader<'a> {
         self.merged(key, self.stored(key)?)
     }
 
+    /// Like [`Reader::get`], but does not copy a [shared](Decoder::Shared) row that it returns unchanged.
+    pub fn get_shared(&self, key: &Key) -> Result<Option<Arc<ValueRow>>, ApplyError> {
+        // Only collections are shared, and a reader hides none of them.
+        let is_shared = matches!(self.decoder, Decoder::Shared(_));
+        if !is_shared || self.rewind.is_some() || self.has_deltas(key) {
+            return Ok(self.get(key)?.map(Arc::new));
+        }
+        let row = self.stored_shared(key)?;
+        if let Some((inspect, row)) = self.inspect.zip(row.as_deref()) {
+            inspect(&self.meta, key, row);
+        }
+        Ok(row)
+    }
+
     /// Whether the result of [`Reader::get`] may show the effect of a deletion whose tombstone was dropped, and so
     /// depends on [`RangeMeta::gc_deps`]. The row of a register shows only its last write.
     pub fn may_show_swept(&self, row: Option<&ValueRow>) -> bool {
@@ -193,8 +216,39 @@ impl<'a> Reader<'a> {
 
     /// The key's row in the base.
     pub(crate) fn stored(&self, key: &Key) -> Result<Option<ValueRow>, ApplyError> {
-        let row = self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?;
-        Ok(row.as_deref().map(ValueRow::decode).transpose()?)
+        match self.decoder {
+            Decoder::Shared(_) => Ok(self.stored_shared(key)?.map(Arc::unwrap_or_clone)),
+            _ => self.encoded(key)?.map(|row| self.decode(&row)).transpose(),
+        }
+    }
+
+    fn stored_shared(&self, key: &Key) -> Result<Option<Arc<ValueRow>>, ApplyError> {
+        let Some(row) = self.encoded(key)? else { return Ok(None) };
+        Ok(Some(match self.decoder {
+            Decoder::Shared(shared) if row.len() > SMALL_WORK_BYTES_MAX => {
+                shared.decode(self.meta.keyspace, key, row)?
+            }
+            _ => Arc::new(self.decode(&row)?),
+        }))
+    }
+
+    fn encoded(&self, key: &Key) -> Result<Option<Bytes>, ApplyError> {
+        Ok(self.view.get(Column::Base, &key::base::value_key(self.meta.keyspace, key))?)
+    }
+
+    fn decode(&self, row: &[u8]) -> Result<ValueRow, ApplyError> {
+        self.decoder.charge(row.len())?;
+        Ok(ValueRow::decode(row)?)
+    }
+
+    /// Call this before merging the deltas of a key.
+    fn charge_deltas(&self, key: &Key) -> Result<(), ApplyError> {
+        match self.decoder {
+            Decoder::Limited(_) => {
+                self.unfolded_of(key).try_for_each(|delta| self.decoder.charge(delta.size()))
+            }
+            Decoder::Unlimited | Decoder::Shared(_) => Ok(()),
+        }
     }
 
     /// Whether the key has visible deltas that the snapshot has not folded.
@@ -215,7 +269,7 @@ impl<'a> Reader<'a> {
         if let Some(rewind) = self.rewind
             && let Some(current) = row.take()
         {
-            row = rewind.row(key, current)?;
+            row = rewind.row(key, current, |row| self.decode(row))?;
         }
         let changed = row.as_ref().map(ValueRow::changed);
         let mut row = self.merge_deltas(key, row)?;
@@ -241,6 +295,7 @@ impl<'a> Reader<'a> {
         key: &Key,
         row: Option<ValueRow>,
     ) -> Result<Option<ValueRow>, ApplyError> {
+        self.charge_deltas(key)?;
         let deltas = self.unfolded_of(key);
         let is_touch = |delta: &&Arc<Delta>| matches!(delta.op, Op::Touch(_));
         let mut row =
@@ -263,14 +318,18 @@ impl<'a> Reader<'a> {
     fn merge_writes<'d>(
         &self,
         key: &Key,
-        row: Option<ValueRow>,
+        mut row: Option<ValueRow>,
         deltas: impl Iterator<Item = &'d Arc<Delta>>,
     ) -> Result<Option<ValueRow>, ApplyError> {
         let mut deltas = deltas.peekable();
         let Some(first) = deltas.peek() else { return Ok(row) };
         let (commit_ts, ordinal) =
             row.as_ref().map_or((CommitTimestamp::ZERO, 0), |row| (row.commit_ts, row.ordinal));
-        let base = row.as_ref().map(ValueRow::state).unwrap_or_default();
+        // Moved, not cloned: a set may be large. Only the other fields of `row` are used below.
+        let base = row.as_mut().map_or_else(State::default, |row| State {
+            version: Some(row.version),
+            content: std::mem::take(&mut row.content),
+        });
         let otherwise = first.time();
         let mut lifetime = Lifetime::of(row.as_ref());
         let mut deps = Dependencies::default();
@@ -304,6 +363,7 @@ impl<'a> Reader<'a> {
         context: &[OperationId],
         origin: NodeId,
     ) -> Result<Vec<(OperationId, Timestamp)>, ApplyError> {
+        self.charge_deltas(key)?;
         let (mut own, mut foreign) = (Vec::new(), Vec::new());
         for delta in self.unfolded_of(key) {
             let writes = if delta.origin == origin { &mut own } else { &mut foreign };
@@ -312,8 +372,9 @@ impl<'a> Reader<'a> {
         if foreign.iter().all(|write| write.removed_ids.is_empty()) {
             return Ok(Vec::new());
         }
-        let base = self.stored(key)?.map(|row| row.content).unwrap_or_default();
-        Ok(repeated_removals(op, context, base.elements(), &own, &foreign))
+        let base = self.stored_shared(key)?;
+        let elements = base.as_ref().map_or(&[][..], |row| row.content.elements());
+        Ok(repeated_removals(op, context, elements, &own, &foreign))
     }
 
     /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is
@@ -348,7 +409,7 @@ impl<'a> Reader<'a> {
 
     /// Whether the base has data under the id of a local write which its operation would not have written.
     pub fn contradicts(&self, key: &Key, id: &OperationId, op: &Op) -> Result<bool, ApplyError> {
-        Ok(self.stored(key)?.is_some_and(|row| row.state().contradicts(id, op)))
+        Ok(self.stored(key)?.is_some_and(|row| row.into_state().contradicts(id, op)))
     }
 
     /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least
@@ -468,9 +529,7 @@ impl<'a> Reader<'a> {
                 let Some(of) = key::base::decode(&row_key) else { continue };
                 if of.kind == key::base::RowKind::Value {
                     ids = 0;
-                    return Some(
-                        ValueRow::decode(&row).map(|row| (of.key, row)).map_err(Into::into),
-                    );
+                    return Some(self.decode(&row).map(|row| (of.key, row)));
                 }
                 ids += 1;
                 if ids == IDS_STEPPED_MAX {

@@ -41,6 +41,8 @@ pub struct ValueRow {
 impl ValueRow {
     /// Encodes a row of the base.
     pub fn encode(&self) -> Vec<u8> {
+        #[cfg(test)]
+        counts::ENCODED.set(counts::ENCODED.get() + 1);
         codec::encode(VERSION, self)
     }
 
@@ -49,6 +51,8 @@ impl ValueRow {
     /// # Errors
     /// [`DecodeError::Extension`] for a row with an extension that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        #[cfg(test)]
+        counts::DECODED.set(counts::DECODED.get() + 1);
         let what = "value row";
         let row: Self = codec::decode(what, VERSION, bytes)?;
         extension::check(what, &row.extensions, &[extension::EXPIRY, extension::TOUCHED])?;
@@ -105,7 +109,7 @@ impl ValueRow {
 
     /// The value as a reader of a keyspace of this type gets it.
     pub fn read(&self, value_type: ValueType) -> Value {
-        self.state().value(value_type)
+        self.content.value(value_type)
     }
 
     /// A register's value, unless the key was deleted.
@@ -121,14 +125,14 @@ impl ValueRow {
         self.content != Content::Deleted
     }
 
-    /// The bytes of the value, or of all its elements.
-    pub fn value_len(&self) -> usize {
-        size(&self.content)
-    }
-
     /// The state in the form in which it is merged.
     pub fn state(&self) -> State {
         State { version: Some(self.version), content: self.content.clone() }
+    }
+
+    /// Like [`Self::state`], without a copy of the content.
+    pub fn into_state(self) -> State {
+        State { version: Some(self.version), content: self.content }
     }
 }
 
@@ -141,6 +145,22 @@ pub(crate) fn size(content: &Content) -> usize {
         Content::Live(elements) => {
             elements.iter().map(|element| element.name.len() + element.value.len()).sum()
         }
+    }
+}
+
+/// Counts the rows that a test's thread decodes and encodes.
+#[cfg(test)]
+pub(crate) mod counts {
+    use std::cell::Cell;
+
+    thread_local! {
+        pub(super) static DECODED: Cell<usize> = const { Cell::new(0) };
+        pub(super) static ENCODED: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// The rows that were decoded and encoded since the last call.
+    pub(crate) fn take() -> (usize, usize) {
+        (DECODED.take(), ENCODED.take())
     }
 }
 

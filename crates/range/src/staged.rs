@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use latitude_crdt::ValueType;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
 use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Key, Timestamp};
@@ -12,6 +13,8 @@ use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Ke
 use crate::changes::{Cause, Change, Recording};
 use crate::fold_cache::FoldCache;
 use crate::history::Replaced;
+use crate::open_rows::{OpenRow, OpenRows};
+use crate::result::ApplyError;
 use crate::row::ValueRow;
 
 /// A batch keeps no further replaced rows once they have this many bytes. A small entry may delete many large values.
@@ -26,6 +29,9 @@ pub struct Staged<'a> {
     view: &'a dyn View,
     prefetched: Prefetched,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    /// Those that have changed hide the rows in `writes`.
+    open: OpenRows,
+    encodes_each_write: bool,
     pub(crate) cache: Option<&'a FoldCache>,
     littered: Option<(Key, Key)>,
     garbage_rows: u64,
@@ -49,6 +55,8 @@ impl<'a> Staged<'a> {
             view,
             prefetched: Prefetched::new(),
             writes: BTreeMap::new(),
+            open: OpenRows::default(),
+            encodes_each_write: false,
             cache: None,
             littered: None,
             garbage_rows: 0,
@@ -142,6 +150,9 @@ impl<'a> Staged<'a> {
 
     /// The row, including the writes so far.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(open) = self.open.get(key).filter(|open| open.is_changed) {
+            return Ok(Some(open.row.encode().into()));
+        }
         match self.writes.get(key).or_else(|| self.prefetched.get(key)) {
             Some(row) => Ok(row.clone()),
             None => self.view.get(Column::Base, key),
@@ -151,32 +162,70 @@ impl<'a> Staged<'a> {
     /// The rows of a span, ascending, including the writes so far.
     pub fn scan(&self, span: Span) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + '_ {
         let bounds = (Bound::Included(&span.start[..]), Bound::Excluded(&span.end[..]));
-        let mut written = self.writes.range::<[u8], _>(bounds).peekable();
-        let mut there = self.view.scan(Column::Base, span.scan()).peekable();
-        std::iter::from_fn(move || {
-            loop {
-                let written_first = match (written.peek(), there.peek()) {
-                    (None, _) => false,
-                    (Some(_), None) => true,
-                    (Some(_), Some(Err(_))) => false,
-                    (Some((key, _)), Some(Ok((other, _)))) => {
-                        if key[..] == other[..] {
-                            // The row was overwritten.
-                            there.next();
-                            continue;
-                        }
-                        key[..] < other[..]
-                    }
-                };
-                if !written_first {
-                    return there.next();
-                }
-                // A removed row is skipped.
-                if let Some((key, Some(row))) = written.next() {
-                    return Some(Ok((Bytes::copy_from_slice(key), row.clone())));
-                }
-            }
-        })
+        let (open, written) = (self.open.changed(bounds), self.writes.range::<[u8], _>(bounds));
+        let closed = overlaid(written, Option::clone, self.view.scan(Column::Base, span.scan()));
+        overlaid(open, |row: &ValueRow| Some(Bytes::from(row.encode())), closed)
+    }
+
+    /// A copy of a key's row, including the writes so far.
+    pub(crate) fn value_row(&self, row_key: &[u8]) -> Result<Option<ValueRow>, ApplyError> {
+        match self.open.get(row_key) {
+            Some(open) => Ok(Some(open.row.clone())),
+            None => Ok(self.get(row_key)?.as_deref().map(ValueRow::decode).transpose()?),
+        }
+    }
+
+    /// Whether the rows of this type stay [open](crate::open_rows) between operations.
+    pub(crate) fn keeps_open(&self, value_type: ValueType) -> bool {
+        value_type.has_elements() && !self.encodes_each_write
+    }
+
+    /// Keeps no row open from here on. A merge that fails then loses no earlier change of its key.
+    pub(crate) fn encode_each_write(&mut self) {
+        self.close_rows();
+        self.encodes_each_write = true;
+    }
+
+    /// Decodes a key's row, unless it is open already.
+    pub(crate) fn open(&mut self, row_key: &[u8]) -> Result<Option<&ValueRow>, ApplyError> {
+        if self.open.get(row_key).is_none()
+            && let Some(row) = self.value_row(row_key)?
+        {
+            self.insert_open(row_key.to_vec(), row, false);
+        }
+        Ok(self.open.get(row_key).map(|open| &open.row))
+    }
+
+    /// Takes an open row for a change in the entry with this time, which must end with [`Self::put_open`].
+    ///
+    /// Also returns whether [`Self::get`] still returns the row. It does wherever a history needs the row: no moment
+    /// lies between two changes in one entry.
+    pub(crate) fn take_open(&mut self, row_key: &[u8], now: Timestamp) -> Option<(ValueRow, bool)> {
+        let OpenRow { row, is_changed, .. } = self.open.remove(row_key)?;
+        let is_needed = is_changed && self.replaced_room > 0 && row.changed() < now;
+        if is_needed {
+            self.put(row_key.to_vec(), row.encode());
+        }
+        Some((row, is_needed || !is_changed))
+    }
+
+    /// Sets a key's row, and leaves it open.
+    pub(crate) fn put_open(&mut self, row_key: Vec<u8>, row: ValueRow) {
+        self.open.remove(&row_key);
+        self.insert_open(row_key, row, true);
+    }
+
+    fn insert_open(&mut self, row_key: Vec<u8>, row: ValueRow, is_changed: bool) {
+        if self.open.is_full() {
+            self.close_rows();
+        }
+        self.open.insert(row_key, row, is_changed);
+    }
+
+    fn close_rows(&mut self) {
+        for (row_key, row) in self.open.close() {
+            self.put(row_key, row);
+        }
     }
 
     /// Sets a row.
@@ -193,6 +242,7 @@ impl<'a> Staged<'a> {
         if let Some(cache) = self.cache {
             cache.take(&key);
         }
+        self.open.remove(&key);
         self.writes.insert(key, row);
     }
 
@@ -228,7 +278,8 @@ impl<'a> Staged<'a> {
     }
 
     /// The writes, as one batch.
-    pub fn into_batch(self) -> Batch {
+    pub fn into_batch(mut self) -> Batch {
+        self.close_rows();
         let mut batch = Batch::new();
         for (key, row) in self.writes {
             match row {
@@ -244,6 +295,30 @@ impl<'a> Staged<'a> {
         }
         batch
     }
+}
+
+/// The rows of `below`, replaced by those that are `written`. Both ascend. `encode` returns `None` for a removed row.
+fn overlaid<'a, T: 'a>(
+    written: impl Iterator<Item = (&'a Vec<u8>, &'a T)>,
+    encode: impl Fn(&T) -> Option<Bytes>,
+    below: impl Iterator<Item = Result<(Bytes, Bytes)>>,
+) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+    let (mut written, mut below) = (written.peekable(), below.peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let Some((key, _)) = written.peek() else { return below.next() };
+            match below.peek() {
+                Some(Ok((other, _))) if key[..] == other[..] => drop(below.next()),
+                Some(Ok((other, _))) if key[..] < other[..] => {}
+                Some(_) => return below.next(),
+                None => {}
+            }
+            let (key, row) = written.next()?;
+            if let Some(row) = encode(row) {
+                return Some(Ok((Bytes::copy_from_slice(key), row)));
+            }
+        }
+    })
 }
 
 #[cfg(test)]

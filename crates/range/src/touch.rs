@@ -9,6 +9,8 @@
 //! | A touch is folded before its put or after the expiry, and is lost. | It carries the value. |
 //! | A lagging replica touches a value whose tombstone is swept. | Without a row, a touch of so old a version is ignored. |
 
+use std::borrow::Cow;
+
 use latitude_crdt::{Content, Op, ValueType};
 use latitude_types::{CommitTimestamp, Timestamp};
 
@@ -28,7 +30,7 @@ impl MergeContext {
         staged: &mut Staged<'_>,
     ) -> Result<Logged, ApplyError> {
         let (key, now) = (&operation.key, self.at.time());
-        let row = self.current(key, staged)?;
+        let row = self.peek(key, staged)?.map(Cow::into_owned);
         let read_deps = row.as_ref().map(|row| row.deps.clone()).unwrap_or_default();
         let Some(mut row) = row.filter(|row| row.exists() && !row.is_due(now.time)) else {
             return Ok(Ok((WriteResult::Mismatch { found: None }, read_deps)));

@@ -46,7 +46,7 @@ impl Precondition {
         matches!(self, Self::Changed(time) if *time < row.changed())
     }
 
-    fn holds(&self, row: Option<&ValueRow>) -> bool {
+    pub(crate) fn holds(&self, row: Option<&ValueRow>) -> bool {
         let Some(row) = row.filter(|row| row.exists()) else { return *self == Self::Exists(false) };
         match self {
             Self::Exists(exists) => *exists,
@@ -147,27 +147,27 @@ impl Transaction {
                     None => continue,
                 }
             }
-            let row = context.current(key, staged)?;
-            checked.depend_on(row.as_ref(), value_type);
-            if !expected.holds(row.as_ref()) {
+            let row = context.peek(key, staged)?;
+            checked.depend_on(row.as_deref(), value_type);
+            if !expected.holds(row.as_deref()) {
                 return Ok(checked.aborted(Abort::Condition(index)));
             }
         }
         // A register has no bounds, and is never full.
         for (index, write) in (0..).zip(&self.writes).filter(|_| value_type != ValueType::Register)
         {
-            let row = context.stored(&write.key, staged)?;
-            let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
+            let (row, absent) = (context.peek(&write.key, staged)?, Content::Deleted);
+            let content = row.as_deref().map_or(&absent, |row| &row.content);
             if let Op::AddWithin { amount, least, most } = write.op {
-                checked.depend_on(row.as_ref(), value_type);
-                let sum = if let Content::Counter(sum) = state.content { sum } else { 0 };
+                checked.depend_on(row.as_deref(), value_type);
+                let sum = if let Content::Counter(sum) = *content { sum } else { 0 };
                 let bounds =
                     least.map_or(i128::MIN, i128::from)..=most.map_or(i128::MAX, i128::from);
                 if !bounds.contains(&sum.wrapping_add(amount.into())) {
                     return Ok(checked.aborted(Abort::Bound(index)));
                 }
             }
-            if !state.has_room_for(value_type, &write.op, &write.removed_ids) {
+            if !content.has_room_for(value_type, &write.op, &write.removed_ids) {
                 return Ok(checked.aborted(Abort::Full(index)));
             }
         }

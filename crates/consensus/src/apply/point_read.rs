@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_range::{ApplyError, Garbage, Locks, RangeMeta, Reader, ValueType};
+use latitude_range::{ApplyError, Decoder, Garbage, Locks, RangeMeta, Reader, ValueType};
 use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, Tier, View, key};
 use latitude_types::{Key, RangeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -79,7 +79,7 @@ impl Published {
             Some(register) => Source::Register(register),
             None => Source::Snapshot(engine.snapshot_in(Tier::Cache)),
         };
-        Base { engine, range, source, tier: Tier::Cache }
+        Base { engine, range, source, tier: Tier::Cache, decoder: Decoder::Unlimited }
     }
 
     /// Reads a register's row. `None` if the read needs a snapshot, as for other value types, which also have
@@ -115,6 +115,7 @@ pub struct Base<'a> {
     range: RangeId,
     source: Source<'a>,
     tier: Tier,
+    decoder: Decoder<'a>,
 }
 
 enum Source<'a> {
@@ -122,10 +123,15 @@ enum Source<'a> {
     Snapshot(Box<dyn View + 'a>),
 }
 
-impl Base<'_> {
+impl<'a> Base<'a> {
     /// Returns the current base, whose reads use this tier.
     pub fn in_tier(self, tier: Tier) -> Self {
         Self { source: Source::Snapshot(self.engine.snapshot_in(tier)), tier, ..self }
+    }
+
+    /// Sets how its reader decodes collections.
+    pub fn decoding(self, decoder: Decoder<'a>) -> Self {
+        Self { decoder, ..self }
     }
 
     /// Returns a reader of the base.
@@ -138,7 +144,7 @@ impl Base<'_> {
                 Ok(Reader::with_meta(Arc::clone(&register.head.summary.meta), register))
             }
             Source::Snapshot(snapshot) => {
-                Ok(Reader::new(self.range, &**snapshot)?.in_tier(self.tier))
+                Ok(Reader::new(self.range, &**snapshot)?.in_tier(self.tier).decoding(self.decoder))
             }
         }
     }

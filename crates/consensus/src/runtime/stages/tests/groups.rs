@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use latitude_range::{Body, Entry, Op, Operation, RangeMeta, Split, Sweep, Write};
+use latitude_range::{Body, Edit, Entry, Op, Operation, RangeMeta, Split, Sweep, ValueType, Write};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
     ClientId, CommitTimestamp, Epoch, Generation, Key, KeySpan, KeyspaceId, Level, NodeId,
@@ -86,6 +86,7 @@ impl Node {
         let mut groups = Vec::new();
         for range in (20..28).map(RangeId) {
             let meta = RangeMeta::new(range, keyspace_of(range), KeySpan::all(), 1 << 20, true);
+            let meta = RangeMeta { value_type: ValueType::Set, ..meta };
             let birth = Birth { meta, voters: (1..=2).map(replica).collect(), learners: vec![] };
             let mut batch = Batch::new();
             birth.stage(replica(node), &*engine, &mut batch);
@@ -117,19 +118,20 @@ fn keyspace_of(range: RangeId) -> KeyspaceId {
     KeyspaceId(range.0 as u32)
 }
 
-fn counter() -> Key {
-    Key::new("counter".as_bytes()).unwrap()
+fn set() -> Key {
+    Key::new("set".as_bytes()).unwrap()
 }
 
-/// A write that reads its row.
-fn increment() -> Body {
+/// Adds this many elements to the set.
+fn add(sequence: u64, count: u32) -> Body {
+    let add = (0..count).map(|index| format!("{sequence}-{index}").into()).collect();
     let (birth, client) = (Timestamp::from_ms(1_000), ClientId([9; 16]));
     let operation = Operation {
-        id: OperationId { birth, client, sequence: 1, kind: OperationKind::Log },
+        id: OperationId { birth, client, sequence, kind: OperationKind::Log },
         answered_below: 0,
         level: Level::Strict,
-        key: counter(),
-        op: Op::Add { amount: 1 },
+        key: set(),
+        op: Op::Edit(Box::new(Edit { add, ..Edit::default() })),
         removed_ids: vec![],
         must_fold: Default::default(),
         deps: Default::default(),
@@ -156,7 +158,7 @@ async fn commit_in_all(groups: Vec<Group>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cold_read_sweep_split_or_stalled_write_delays_no_other_range() {
+async fn a_cold_read_sweep_split_large_set_or_stalled_write_delays_no_other_range() {
     let [leader, follower] = start_nodes().await;
     tokio::spawn(leader.stages.clone().sort());
     tokio::spawn(follower.stages.clone().sort());
@@ -164,7 +166,7 @@ async fn a_cold_read_sweep_split_or_stalled_write_delays_no_other_range() {
     let range = slow.range();
     let next_index = slow.applied_position().0.index + 1;
     let entry_row = (Column::Log, key::log::entry(range, Generation(1), next_index));
-    let counter_row = (Column::Base, key::base::value_key(keyspace_of(range), &counter()));
+    let set_row = (Column::Base, key::base::value_key(keyspace_of(range), &set()));
     let applied_row = || (Column::Base, key::local::applied(range));
     let sweep = Sweep {
         span: KeySpan::all(),
@@ -173,11 +175,13 @@ async fn a_cold_read_sweep_split_or_stalled_write_delays_no_other_range() {
         stable: Default::default(),
         keep_deletes_ms: 0,
     };
-    let split = Split { at: counter(), child: RangeId(99), epoch: Epoch(1), members_at: 0 };
+    let split = Split { at: set(), child: RangeId(99), epoch: Epoch(1), members_at: 0 };
     for (name, body, call, row) in [
         ("append", empty_write(), Call::StalledWrite, entry_row),
         ("apply", empty_write(), Call::StalledWrite, applied_row()),
-        ("cold read", increment(), Call::ColdRead, counter_row),
+        ("cold read", add(1, 1), Call::ColdRead, set_row),
+        ("large edit", add(2, 6_000), Call::LongWork, applied_row()),
+        ("add to a large set", add(3, 1), Call::LongWork, applied_row()),
         ("sweep", Body::Sweep(sweep), Call::LongWork, applied_row()),
         ("split", Body::Split(split), Call::LongWork, applied_row()),
     ] {
