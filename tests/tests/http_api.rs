@@ -2,6 +2,7 @@
 
 mod clients;
 mod histories;
+mod large_sets;
 mod long_ids;
 mod memory;
 mod nginx;

@@ -22,7 +22,7 @@ use crate::{Response, response};
 const ID_VERSION: u8 = 1;
 
 /// Encodes the frames of one watch. A frame has only the changes of the position, and an `id` needs all of it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct EventStream {
     marks: Vec<u8>,
     token: Bytes,

@@ -1,70 +1,144 @@
-//! Keeps requests from waiting for the disk on the runtime's threads.
+//! Keeps requests from waiting for the disk, or from decoding large collections, on the runtime's threads.
 //!
 //! ```text
-//!   read from memory ─ complete ─▶ result
-//!          └─ cache miss ─▶ the whole read again, from a new snapshot, on a thread of the engine
+//!   read from memory ─┬─ complete ─────────────────────────────────────────────────▶ result
+//!                     ├─ cache miss ─▶ read on a thread of the engine ─┬─ complete ─▶ result
+//!                     └─ large ─┬──────────────────────────── large ───┘
+//!                               └─▶ wait for a turn ─▶ read on such a thread ──────▶ result
 //! ```
+//!
+//! Each pass is the whole read, from a new snapshot. Between two passes a request holds no row.
+
+use std::sync::Arc;
 
 use latitude_consensus::Base;
+use latitude_range::{Allowance, Decoder};
 use latitude_storage::{Lane, Tier, offload};
-use latitude_types::{Error, Key, Reason};
+use latitude_types::{Error, Key, KeyspaceId, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use crate::host::stages::Stage;
+use crate::kv::Kv;
 use crate::kv::request::Operation;
 use crate::kv::serve::Serving;
 
-impl Serving<'_> {
-    /// Runs a read of the base, which must have no side effects. If it misses the cache, runs it again on a
-    /// thread that may wait for the disk.
-    pub(crate) async fn read_base<T: Send + 'static>(
+/// The limits of one attempt to read.
+#[derive(Clone, Copy)]
+pub(crate) struct Pass<'a> {
+    pub(crate) tier: Tier,
+    pub(crate) decoder: Decoder<'a>,
+}
+
+impl Pass<'_> {
+    /// A pass over many rows, on a background thread.
+    pub(super) const BULK: Self = Self { tier: Tier::Bulk, decoder: Decoder::Unlimited };
+}
+
+/// The reason why a read needs another pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Obstacle {
+    Miss,
+    Large,
+}
+
+/// Runs a read, unless it needs the disk or has large collections.
+pub(super) fn read_cached<T>(
+    read: impl FnOnce(Pass<'_>) -> Result<T, Error>,
+) -> Result<Result<T, Error>, Obstacle> {
+    read_small(Tier::Cache, read)
+}
+
+fn read_small<T>(
+    tier: Tier,
+    read: impl FnOnce(Pass<'_>) -> Result<T, Error>,
+) -> Result<Result<T, Error>, Obstacle> {
+    let allowance = Allowance::default();
+    match read(Pass { tier, decoder: Decoder::Limited(&allowance) }) {
+        Err(_) if allowance.is_exceeded() => Err(Obstacle::Large),
+        // A miss is an internal error. The next pass reproduces any other one.
+        Err(error) if error.reason == Reason::Internal && tier == Tier::Cache => {
+            Err(Obstacle::Miss)
+        }
+        result => Ok(result),
+    }
+}
+
+impl Kv {
+    /// Runs the later passes of a read, which must have no side effects.
+    pub(super) async fn read_again<T: Send + 'static>(
         &self,
-        read: impl Fn(&Serving<'_>, Tier) -> Result<T, Error> + Send + 'static,
+        keyspace: KeyspaceId,
+        obstacle: Obstacle,
+        mut read: impl Fn(Pass<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        if self.query().is_none() {
-            match read(self, Tier::Cache) {
-                // A miss is an internal error. The second attempt reproduces any other one.
-                Err(error) if error.reason == Reason::Internal => {}
-                result => return result,
+        let engine = &*self.host.engine;
+        if obstacle == Obstacle::Miss {
+            let job = move || (read_small(Tier::Disk, &read), read);
+            match offload(engine, Lane::Foreground, job).await {
+                (Ok(result), _) => return result,
+                (Err(_), returned) => read = returned,
             }
         }
+        let rows = Arc::clone(&self.shared_rows);
+        let job = move || read(Pass { tier: Tier::Disk, decoder: Decoder::Shared(&rows) });
+        self.large_reads.run((engine, Lane::Foreground), keyspace, job).await
+    }
+}
+
+impl Serving<'_> {
+    /// Runs a read of the base, which must have no side effects. If it misses the cache or finds large collections,
+    /// runs it again on a thread of the engine.
+    pub(crate) async fn read_base<T: Send + 'static>(
+        &self,
+        read: impl Fn(&Serving<'_>, Pass<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let obstacle = match self.query() {
+            Some(_) => Obstacle::Large,
+            None => match read_cached(|pass| read(self, pass)) {
+                Ok(result) => return result,
+                Err(obstacle) => obstacle,
+            },
+        };
         // Boxed, so that the future of a cached read stays small.
-        Box::pin(self.read_from_disk(read)).await
+        Box::pin(self.read_base_again(obstacle, read)).await
     }
 
-    async fn read_from_disk<T: Send + 'static>(
+    /// The passes of [`Self::read_base`] that follow an obstacle.
+    pub(super) async fn read_base_again<T: Send + 'static>(
         &self,
-        read: impl Fn(&Serving<'_>, Tier) -> Result<T, Error> + Send + 'static,
+        obstacle: Obstacle,
+        read: impl Fn(&Serving<'_>, Pass<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (kv, handle, request) = (self.kv.clone(), self.handle.clone(), self.request.clone());
         let (started, give_up) = (self.started, self.give_up_at());
         let _waiting = Stage::Disk.begin();
-        let tier = if self.query().is_some() { Tier::Bulk } else { Tier::Disk };
-        let job = move || {
-            let serving = Serving { kv: &kv, handle: &handle, request: &request, started };
+        let read = move |pass: Pass<'_>| {
             // A queue behind a slow disk must not fill with reads that no client waits for.
-            (Instant::now() < give_up).then(|| read(&serving, tier))
+            if Instant::now() >= give_up {
+                return Err(deadline_passed());
+            }
+            read(&Serving { kv: &kv, handle: &handle, request: &request, started }, pass)
         };
-        let result = match tier {
-            Tier::Bulk => self.in_background(job).await?,
-            _ => timeout_at(give_up, offload(&*self.kv.host.engine, Lane::Foreground, job))
-                .await
-                .ok()
-                .flatten(),
-        };
-        result.unwrap_or_else(|| {
-            let message = "the deadline passed during a read from this node's disk: retry, or use a longer timeout";
-            Err(Error::new(Reason::DeadlineExceeded, message))
-        })
+        if self.query().is_some() {
+            return self.in_background(move || read(Pass::BULK)).await?;
+        }
+        let again = self.kv.read_again(self.handle.record.keyspace, obstacle, read);
+        timeout_at(give_up, again).await.unwrap_or_else(|_| Err(deadline_passed()))
     }
 
     /// Takes a snapshot of the part of the base that the request reads.
-    pub(crate) fn base(&self, tier: Tier) -> Base<'_> {
+    pub(crate) fn base<'p>(&'p self, Pass { tier, decoder }: Pass<'p>) -> Base<'p> {
         let key: Option<&Key> = match &self.request.operation {
-            Operation::Get { key } | Operation::Write { key, .. } => Some(key),
-            Operation::GetMany { .. } | Operation::Scan(_) => None,
+            Operation::Get { key } | Operation::Write { key, transaction: None, .. } => Some(key),
+            Operation::Write { .. } | Operation::GetMany { .. } | Operation::Scan(_) => None,
         };
-        let base = self.handle.group.base(key);
+        let base = self.handle.group.base(key).decoding(decoder);
         if tier == Tier::Cache { base } else { base.in_tier(tier) }
     }
+}
+
+fn deadline_passed() -> Error {
+    let message = "the deadline passed while the read waited for this node's disk, or for other reads of large \
+                   collections: retry, or use a longer timeout";
+    Error::new(Reason::DeadlineExceeded, message)
 }

@@ -10,10 +10,8 @@ use latitude_range::{Query, Value};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::typed_value::Value as Typed;
-use latitude_storage::{Lane, offload};
+use latitude_storage::Lane;
 use latitude_types::{Aggregate, Error, Level, Reason};
-use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::kv::request::{Operation, Scan};
@@ -57,12 +55,6 @@ pub(super) fn yielding() -> impl FnMut(usize) {
     }
 }
 
-/// One permit for every two threads of the runtime.
-pub(super) fn permits() -> Arc<Semaphore> {
-    let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-    Arc::new(Semaphore::new((threads / 2).max(1)))
-}
-
 impl Serving<'_> {
     /// The request's scan and its query, if it has one.
     pub(super) fn query(&self) -> Option<(&Scan, &Arc<Query>)> {
@@ -75,14 +67,8 @@ impl Serving<'_> {
         &self,
         step: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let done = async {
-            let permit = Arc::clone(&self.kv.queries).acquire_owned().await;
-            let job = move || {
-                let _permit = permit;
-                step()
-            };
-            offload(&*self.kv.host.engine, Lane::Background, job).await
-        };
+        let threads = (&*self.kv.host.engine, Lane::Background);
+        let done = self.kv.queries.run(threads, self.handle.record.keyspace, step);
         timeout_at(self.give_up_at(), done).await.map_err(|_| {
             let message = "the deadline passed while the query waited for others: retry, or use a longer timeout";
             Error::new(Reason::DeadlineExceeded, message)

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::{
-    ApplyError, Change, Origin, RangeMeta, Reader, ScanRequest, Unfolded, ValueRow, ValueType,
-    capped,
+    ApplyError, Change, Content, Origin, RangeMeta, Reader, ScanRequest, Unfolded, ValueRow,
+    ValueType, capped,
 };
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -120,27 +120,24 @@ impl Serving<'_> {
         let meta = reader.meta();
         match &self.request.operation {
             Operation::Get { key } => {
-                let row = reader.get(key).map_err(internal)?;
+                let shared = reader.get_shared(key).map_err(internal)?;
+                let (row, absent) = (shared.as_deref(), Content::Deleted);
                 row.iter().for_each(|row| observed.row(row));
-                if reader.may_show_swept(row.as_ref()) {
+                if reader.may_show_swept(row) {
                     observed.deps.join(&meta.gc_deps);
                 }
-                let state = row.as_ref().map(ValueRow::state).unwrap_or_default();
-                let expires = row.as_ref().filter(|row| row.exists()).and_then(ValueRow::expires);
+                let content = row.map_or(&absent, |row| &row.content);
+                let version = row.map(|row| row.version);
+                let expires = row.filter(|row| row.exists()).and_then(ValueRow::expires);
                 let expiry = expires.map(|at| values::expiry(at, self.kv.host.clock.estimate()));
                 let result = match &self.request.part {
                     None => {
-                        let whole = values::get_result(state.value(meta.value_type), state.version);
+                        let whole = values::get_result(content.value(meta.value_type), version);
                         receipt.version.clone_from(&whole.version);
                         v1::reply::Result::Get(v1::GetResult { expiry, ..whole })
                     }
                     Some(names) => {
-                        let part = values::part_result(
-                            &state.content,
-                            state.version,
-                            meta.value_type,
-                            names,
-                        );
+                        let part = values::part_result(content, version, meta.value_type, names);
                         receipt.version.clone_from(&part.version);
                         v1::reply::Result::GetPart(v1::GetPartResult { expiry, ..part })
                     }

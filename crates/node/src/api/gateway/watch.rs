@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use latitude_directory::Right;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, KeyspaceId, Reason};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -90,6 +90,11 @@ impl GuardedWatch {
     /// See [`Watch::next_turn`].
     pub(crate) fn next_turn(&self) -> Option<Instant> {
         self.watch.next_turn()
+    }
+
+    /// The keyspace of the watched keys.
+    pub(crate) fn keyspace(&self) -> KeyspaceId {
+        self.watch.keyspace().id
     }
 
     /// The number of ranges that hold the watched keys.

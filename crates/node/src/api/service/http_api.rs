@@ -1,6 +1,7 @@
 //! Serves the HTTP API. [`latitude_http`] translates, and the commands and watches take the path of those of gRPC.
 
 mod body;
+pub(super) mod encoding;
 mod shed_writes;
 
 use std::convert::Infallible;
@@ -14,13 +15,13 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use futures::stream;
+use futures::{StreamExt, stream};
 use latitude_http::{
     Call, Chunks, Format, IDEMPOTENCY_KEY, OPENAPI_PATH, ROOT, RecentKeys, Refusal,
 };
 use latitude_range::ValueType;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason, Timestamp};
+use latitude_types::{Error, KeyspaceId, Reason, Timestamp};
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -33,6 +34,7 @@ use crate::api::connections::Connection;
 use crate::api::host_names::HostNames;
 use crate::auth::access::Principal;
 use crate::auth::access_log;
+use crate::host::Host;
 use crate::kv::lookup;
 use crate::kv::request::timeout_of;
 
@@ -158,15 +160,20 @@ impl HttpApi {
             self.keys.lock().settle(id, &replies);
         }
         let token = self.joined_token(&replies).unwrap_or(sent_token);
-        let directory = cluster.catalog.current();
-        let has_registers = directory
-            .keyspace(&keyspace, None)
-            .is_ok_and(|record| record.value_type == ValueType::Register);
-        let (mut response, rest) = format.response(replies, &token, has_registers);
+        let (keyspace, has_registers) = match cluster.catalog.current().keyspace(&keyspace, None) {
+            Ok(record) => (record.id, record.value_type == ValueType::Register),
+            Err(_) => (KeyspaceId::DEFAULT, false),
+        };
+        let is_large = encoding::is_large(&replies);
+        let encode = move || format.response(replies, &token, has_registers);
+        let (mut response, rest) = match is_large {
+            true => encoding::in_turn(host, keyspace, encode).await,
+            false => encode(),
+        };
         let encoded = Arc::new(unsent.hold(response.body().len()));
         response.extensions_mut().insert(encoded);
         Ok(match rest {
-            Some(rest) => response.map(|first| streamed(first, rest, held)),
+            Some(rest) => response.map(|first| streamed(host, keyspace, first, rest, held)),
             // A body of known length would get `Content-Length: 0`, which a cache could copy to its stored value.
             None if response.status() == StatusCode::NOT_MODIFIED => {
                 response.map(|_| Body::from_stream(stream::empty::<Result<Bytes, Infallible>>()))
@@ -217,9 +224,19 @@ impl HttpApi {
 }
 
 /// A body that keeps its replies in the budget until it has encoded the last one.
-fn streamed(first: Bytes, rest: Chunks, replies: Held) -> Body {
-    Body::from_stream(stream::iter([first].into_iter().chain(rest).map(move |chunk| {
+fn streamed(
+    host: &Arc<Host>,
+    keyspace: KeyspaceId,
+    first: Bytes,
+    rest: Chunks,
+    replies: Held,
+) -> Body {
+    let rest = stream::unfold((Arc::clone(host), rest), move |(host, mut rest)| async move {
+        let (chunk, rest) = encoding::in_turn(&host, keyspace, move || (rest.next(), rest)).await;
+        Some((chunk?, (host, rest)))
+    });
+    Body::from_stream(stream::iter([first]).chain(rest).map(move |chunk| {
         let _held = &replies;
         Ok::<_, Infallible>(chunk)
-    })))
+    }))
 }

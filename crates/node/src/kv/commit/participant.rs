@@ -87,7 +87,7 @@ impl Serving<'_> {
         // A stored outcome has no dependencies. The current rows include them, unless they were overwritten.
         let reply = &mut written.reply;
         if reply.duplicate && matches!(reply.result, Ok(WriteResult::Vote(Vote::Decided(_)))) {
-            reply.deps.join(&self.row_deps(write.key)?);
+            reply.deps.join(&self.row_deps(write.key).await?);
         }
         meters::count(self.kv, self.handle, self.request);
         Ok(written)

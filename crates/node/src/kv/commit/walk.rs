@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
 use crate::host::stages::Stage;
+use crate::kv::disk::{Obstacle, Pass};
 use crate::kv::query::yielding;
 use crate::kv::serve::{Serving, internal};
 use crate::replica::proposer::Walk;
@@ -24,7 +25,7 @@ impl Serving<'_> {
         let Some(part) = self.request.operation.transaction() else { return Ok(None) };
         if part.conditions.iter().all(|condition| condition.span().is_none())
             || self.kv.cluster.catalog.current().enabled_level() < RELEASE_0_5_LEVEL
-            || !self.read_base(probe).await?
+            || !self.has_long_spans().await?
         {
             return Ok(None);
         }
@@ -34,6 +35,14 @@ impl Serving<'_> {
             Error::new(Reason::DeadlineExceeded, message)
         })??;
         Ok(Some(Arc::new(walk)))
+    }
+
+    async fn has_long_spans(&self) -> Result<bool, Error> {
+        match self.handle.record.value_type.has_elements() {
+            // The probe learns the size of a collection only after it has decoded it.
+            true => Box::pin(self.read_base_again(Obstacle::Large, probe)).await,
+            false => self.read_base(probe).await,
+        }
     }
 
     async fn walk(&self, part: &Transaction) -> Result<Walk, Error> {
@@ -97,10 +106,10 @@ impl Serving<'_> {
     }
 }
 
-fn probe(serving: &Serving<'_>, tier: Tier) -> Result<bool, Error> {
+fn probe(serving: &Serving<'_>, pass: Pass<'_>) -> Result<bool, Error> {
     let Serving { kv, handle, request, .. } = *serving;
     let part = request.operation.transaction().expect("a step with spans has conditions");
-    let snapshot = kv.host.engine.snapshot_in(tier);
+    let snapshot = kv.host.engine.snapshot_in(pass.tier);
     let rows_max = kv.host.config.limits.short_span_rows_max;
     part.has_long_spans(handle.id(), &*snapshot, rows_max).map_err(internal)
 }

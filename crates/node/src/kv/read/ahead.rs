@@ -178,8 +178,8 @@ impl Serving<'_> {
         if let Some(closed) = closed {
             self.handle.group.rely_on_closed(closed.time);
         }
-        let read = self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
+        let read = self.read_base(move |serving, pass| {
+            let base = serving.base(pass);
             serving.part_from(&base.reader().map_err(internal)?, closed)
         });
         read.await.unwrap_or(Part::NeedsOwnRequest)

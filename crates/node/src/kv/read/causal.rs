@@ -98,8 +98,8 @@ impl Serving<'_> {
             self.own_origin(Instant::now()).await?;
         }
         let view = View::open(&self.target(level, &[self.request.span()]));
-        self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
+        self.read_base(move |serving, pass| {
+            let base = serving.base(pass);
             view.read(serving.kv, serving.handle, base.reader().map_err(internal)?, |reader| {
                 serving.read_from(reader, evidence.clone())
             })

@@ -46,8 +46,8 @@ impl Serving<'_> {
         }
         let (mut first_read, limit) = (None, (self.short_deadline(), Reason::ReplicaBehind));
         let answer = loop {
-            let read = self.read_base(|serving, tier| {
-                let base = serving.base(tier);
+            let read = self.read_base(|serving, pass| {
+                let base = serving.base(pass);
                 let evidence = ReadEvidence::in_log(v1::Proof::ReadIndex);
                 let evidence = ReadEvidence { staleness_ms: Some(0), ..evidence };
                 serving.read_from(&base.reader().map_err(internal)?, evidence)

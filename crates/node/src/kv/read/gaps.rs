@@ -10,13 +10,14 @@
 
 use std::time::Duration;
 
-use latitude_range::Reader;
+use latitude_range::{Decoder, Reader};
 use latitude_storage::Tier;
 use latitude_types::{Error, Timestamp};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::unmet::{RESULT, Unmet, Waiter};
 use super::view::{Gaps, Target, Unchecked, View};
+use crate::host::turns::Turn;
 use crate::kv::Kv;
 use crate::kv::serve::internal;
 use crate::replica::handle::Replica;
@@ -51,9 +52,13 @@ impl Gaps {
                 Ok(result) => return Ok(result),
                 Err(gaps) => *self = *gaps,
             }
+            let Ok(turn) = timeout_at(waiter().give_up, turn_to_read(target)).await else {
+                return Err(self.first(target).error(RESULT));
+            };
             if let Some(result) = pinned.complete(target, &read)? {
                 return Ok(result);
             }
+            drop(turn);
             if Instant::now() + PAUSE >= waiter().give_up {
                 return Err(self.first(target).error(RESULT));
             }
@@ -77,6 +82,14 @@ impl Gaps {
             Some((origin, _)) => Unmet::Stream(*origin),
             None => Unmet::Logs(vec![target.handle.clone()]),
         }
+    }
+}
+
+/// A pinned snapshot is read in one pass, so any collection counts as large.
+async fn turn_to_read(&Target { kv, handle, .. }: &Target<'_>) -> Option<Turn> {
+    match handle.record.value_type.has_elements() {
+        true => Some(kv.large_reads.take(handle.record.keyspace).await),
+        false => None,
     }
 }
 
@@ -108,6 +121,7 @@ impl<'a> Pinned<'a> {
         let Target { kv, handle, .. } = *target;
         let mut attempt = || {
             let base = Reader::new(handle.id(), &*self.snapshot).map_err(internal)?;
+            let base = base.decoding(Decoder::Shared(&kv.shared_rows));
             self.view.extend(target, base.meta(), self.cut);
             let checked = self.view.read(kv, handle, base, read)?.check();
             if let Err(gaps) = &checked {

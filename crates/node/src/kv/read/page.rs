@@ -97,8 +97,8 @@ impl Serving<'_> {
             return false;
         }
         let scan = scan.clone();
-        let leaves = self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
+        let leaves = self.read_base(move |serving, pass| {
+            let base = serving.base(pass);
             let reader = base.reader().map_err(internal)?;
             let (clock, mut observed) = (&serving.kv.host.clock, Observed::new(reader.meta()));
             let (page, _) = read_scan(&reader, &scan, clock, &mut observed).map_err(internal)?;

@@ -14,11 +14,11 @@ use latitude_consistency::{Closed, ReplicaState, SequentialRead, Token, closed_u
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_storage::Tier;
 use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ReadEvidence;
+use crate::kv::disk::Pass;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
 
@@ -134,15 +134,15 @@ impl Serving<'_> {
             self.handle.group.rely_on_closed(closed.time);
         }
         if InjectedBug::TwoSnapshots.is_on() {
-            let base = self.base(Tier::Disk);
+            let base = self.base(Pass::BULK);
             let mut reader = base.reader().map_err(internal)?;
             sleep(Duration::from_millis(5)).await;
             let later = self.kv.host.engine.snapshot();
             reader.take_meta_from(&*later).map_err(internal)?;
             return self.answer_if_current(&reader, closed, without_own);
         }
-        self.read_base(move |serving, tier| {
-            let base = serving.base(tier);
+        self.read_base(move |serving, pass| {
+            let base = serving.base(pass);
             serving.answer_if_current(&base.reader().map_err(internal)?, closed, without_own)
         })
         .await

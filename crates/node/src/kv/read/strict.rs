@@ -40,8 +40,8 @@ impl Serving<'_> {
         let mut due_by = None;
         let mut first_read = None;
         loop {
-            let read = self.read_base(move |serving, tier| {
-                let base = serving.base(tier);
+            let read = self.read_base(move |serving, pass| {
+                let base = serving.base(pass);
                 let evidence =
                     ReadEvidence { staleness_ms: Some(0), ..ReadEvidence::in_log(proof) };
                 serving.read_from(&base.reader().map_err(internal)?, evidence)

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::Reader;
-use latitude_storage::{Lane, Tier, offload};
+use latitude_storage::{Lane, offload};
 use latitude_types::{Error, Key, KeySpan, Reason};
 use tokio::time::Instant;
 
 use super::local::check_origin;
 use super::poll::Poll;
 use crate::kv::Kv;
+use crate::kv::disk::{Pass, read_cached};
 use crate::kv::read::unmet::Waiter;
 use crate::kv::read::view::{Target, Unchecked, Unit, View};
 use crate::kv::serve::internal;
@@ -69,23 +70,27 @@ async fn read_once<T: Send + 'static>(
         // The origin may have been sealed during an earlier read of this poll.
         check_origin(handle)?;
     }
-    let read_in = move |kv: &Kv, handle: &Replica, tier| {
+    let read_in = move |kv: &Kv, handle: &Replica, Pass { tier, decoder }: Pass<'_>| {
         let snapshot = kv.host.engine.snapshot_in(tier);
-        view.read(kv, handle, Reader::new(handle.id(), &*snapshot).map_err(internal)?, &*read)
+        let base = Reader::new(handle.id(), &*snapshot).map_err(internal)?;
+        view.read(kv, handle, base.decoding(decoder), &*read)
     };
-    // A miss is an internal error.
-    let cached = is_short
-        .then(|| read_in(kv, handle, Tier::Cache))
-        .filter(|result| !matches!(result, Err(error) if error.reason == Reason::Internal));
-    let result = match cached {
-        Some(result) => result,
+    let result = match is_short.then(|| read_cached(|pass| read_in(kv, handle, pass))) {
+        Some(Ok(result)) => result,
+        Some(Err(obstacle)) => {
+            let (node, replica) = (kv.clone(), handle.clone());
+            let read = move |pass: Pass<'_>| read_in(&node, &replica, pass);
+            Box::pin(kv.read_again(handle.record.keyspace, obstacle, read)).await
+        }
         None => {
-            let (lane, tier) = match is_short {
-                true => (Lane::Foreground, Tier::Disk),
-                false => (Lane::Background, Tier::Bulk),
-            };
-            let (engine, kv, handle) = (&*kv.host.engine, kv.clone(), handle.clone());
-            offload(engine, lane, move || read_in(&kv, &handle, tier)).await
+            let (engine, node, replica) = (&*kv.host.engine, kv.clone(), handle.clone());
+            let (keyspace, job) =
+                (handle.record.keyspace, move || read_in(&node, &replica, Pass::BULK));
+            match handle.record.value_type.has_elements() {
+                // Each change of a large collection can make all its watches scan.
+                true => Box::pin(kv.queries.run((engine, Lane::Background), keyspace, job)).await,
+                false => offload(engine, Lane::Background, job).await,
+            }
         }
     };
     if let Err(error) = &result

@@ -29,8 +29,10 @@ impl<'a> Serving<'a> {
         // Without an offer, the leader has committed the entry, so its reply is in flight.
         let durable_on = self.handle.group.completed_quorum(at)?;
         let written = Written { reply, at, commit_ts, times: None };
-        let mut answer =
-            self.log_answer(written, durable_on, &operation.must_fold, &operation.deps).ok()?;
+        let mut answer = self
+            .log_answer(written, durable_on, &operation.must_fold, &operation.deps)
+            .await
+            .ok()?;
         if let Some(session) = &mut answer.session {
             self.kv.forget_stable(session);
         }

@@ -10,7 +10,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use latitude_directory::RETRIES_LEVEL;
-use latitude_range::{Locks, Operation, Precondition, Refusal, ValueRow, has_folded};
+use latitude_range::{
+    Locks, Operation, Precondition, Refusal, SMALL_WORK_BYTES_MAX, ValueRow, has_folded,
+};
 use latitude_storage::Column;
 use latitude_storage::key::base::value_key;
 use latitude_types::{Error, Key, KeySpan, OperationId, OriginTimestamps, Reason, Timestamp};
@@ -228,12 +230,17 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether a row in the cache proves that a condition can never hold again.
+    /// Whether a row in the cache proves that a condition can never hold again. It skips large collections.
     fn has_outdated_condition(&self) -> bool {
         let Some(part) = self.request.operation.transaction() else { return false };
         let cached = |key: &Key| -> Option<ValueRow> {
             let row_key = value_key(self.handle.record.keyspace, key);
-            ValueRow::decode(&self.kv.host.engine.get_cached(Column::Base, &row_key).ok()??).ok()
+            let row = self.kv.host.engine.get_cached(Column::Base, &row_key).ok()??;
+            let is_collection = self.handle.record.value_type.has_elements();
+            if is_collection && row.len() > SMALL_WORK_BYTES_MAX {
+                return None;
+            }
+            ValueRow::decode(&row).ok()
         };
         part.conditions.iter().any(|condition| {
             matches!(condition.expected, Precondition::Changed(_))

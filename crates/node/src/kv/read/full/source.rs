@@ -83,8 +83,8 @@ impl<'a> Source<'a> {
         }
         handle.group.feed().follow(false);
         let serving = Serving { request: &request, ..self.serving(&handle) };
-        let read = serving.read_base(move |serving, tier| {
-            let base = serving.base(tier);
+        let read = serving.read_base(move |serving, pass| {
+            let base = serving.base(pass);
             let reader = base.reader().map_err(internal)?;
             let meta = reader.meta();
             if !serving.request.routing_key().is_in(&meta.span) {
