@@ -53,6 +53,7 @@ use self::expiry::Expirer;
 use self::meters::Meters;
 use self::watch::keeper::{self, DeltaSignals};
 use self::watch::shared::SharedWatches;
+use self::write::claims::Claims;
 use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -75,6 +76,7 @@ pub(crate) struct Kv {
     own_ids: Arc<Mutex<OwnIds>>,
     /// The writes in one range that wait at locks.
     lock_arrivals: Arc<Mutex<Arrivals>>,
+    claims: Arc<Claims>,
     expirer: Arc<Expirer>,
     /// The consumers, as this node last read them.
     pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
@@ -97,6 +99,7 @@ impl Kv {
             transactions: Arc::default(),
             missing_cause: Arc::default(),
             lock_arrivals: Arc::default(),
+            claims: Arc::default(),
             expirer: Arc::default(),
             consumers: Arc::default(),
             delta_signals: Arc::default(),

@@ -80,7 +80,7 @@ use crate::replica::Replicas;
 pub(crate) use checkpoint::persisted_watermarks;
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, unmet_logs};
 pub(crate) use sending::{confine, serve as serve_pull};
-pub(crate) use sequencer::Draft;
+pub(crate) use sequencer::{Accepted, Draft};
 pub(crate) use watched::NewDeltas;
 pub use watermarks::LocalWatermarks;
 

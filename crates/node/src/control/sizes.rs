@@ -113,11 +113,13 @@ fn size(limit: u64, disk_bytes: u64, count: Option<Count>) -> Option<u64> {
 
 async fn recount(control: Arc<Control>, keyspace: KeyspaceId, ranges: Vec<RangeId>) {
     for range in ranges {
-        let (began, keys) = match control.replicas.get(range).filter(Replica::leads) {
-            Some(handle) => (Reading::take(&control, &handle), handle.group.span()),
+        let (began, keys, value_type) = match control.replicas.get(range).filter(Replica::leads) {
+            Some(handle) => {
+                (Reading::take(&control, &handle), handle.group.span(), handle.record.value_type)
+            }
             None => continue,
         };
-        match count::live_bytes(&control, keyspace, &keys).await {
+        match count::live_bytes(&control, keyspace, value_type, &keys).await {
             Ok(live_bytes) => {
                 _ = control.counts.last.lock().insert(range, Count { began, live_bytes })
             }

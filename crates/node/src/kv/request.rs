@@ -149,6 +149,8 @@ pub(crate) struct Request {
     pub(crate) staleness_max: Option<Duration>,
     /// The number of replicas that must have a write on disk before the reply. 0 means the level's default.
     pub(crate) ack_replicas: usize,
+    /// For a Prepare that a full keyspace has rejected: the bytes that it may add, because other ranges free them.
+    pub(crate) granted_bytes: Option<u32>,
     /// Plans at weaker levels, used if the current level is unavailable.
     pub(super) accept: VecDeque<Plan>,
     /// The reason for a fallback to a weaker level.
@@ -178,12 +180,16 @@ impl Operation {
         if let Self::Write { transaction, .. } = self { transaction.as_deref() } else { None }
     }
 
-    /// Whether it is a write that may add data. For a transaction, only its writes in this range count.
+    /// The key, operation and context of each single write. For a transaction, only its writes in this range count.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = (&Key, &Op, &[OperationId])> {
+        let single = self.as_write().filter(|(_, op, _)| !matches!(op, Op::Transact));
+        let of_transaction = self.transaction().map_or(&[][..], |part| &part.writes).iter();
+        of_transaction.map(|write| (&write.key, &write.op, &write.removed_ids[..])).chain(single)
+    }
+
+    /// Whether it is a write of a kind that may add data.
     pub(crate) fn adds_data(&self) -> bool {
-        match self.transaction() {
-            Some(part) => part.writes.iter().any(|write| !write.op.traits().frees_space),
-            None => self.as_write().is_some_and(|(_, op, _)| !op.traits().frees_space),
-        }
+        self.writes().any(|(_, op, _)| !op.traits().frees_space)
     }
 
     /// The extensions with which a write is stored.
@@ -325,6 +331,7 @@ impl Request {
             moment,
             staleness_max: command.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
             ack_replicas: command.ack_replicas as usize,
+            granted_bytes: None,
             accept,
             fallback,
         })

@@ -2,8 +2,12 @@
 //! node's stream. [`acks`] then waits for the replicas that the client requires.
 
 mod acks;
+pub(super) mod claims;
 mod copies;
+mod first_copy;
 mod follower;
+mod full_disk;
+mod full_keyspace;
 mod local;
 pub(super) mod log;
 mod queue;
@@ -16,7 +20,7 @@ use latitude_probe::Mark;
 use latitude_range::{LockOp, Op, Returns, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
+use latitude_types::{Error, Key, OperationId, OperationKind, Reason, Timestamp};
 
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
@@ -49,14 +53,17 @@ impl<'a> Serving<'a> {
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));
         };
-        self.check_free_space(kind)?;
+        // The rare paths are boxed, so that they do not enlarge the future of every command.
+        if self.lacks_free_space(kind) {
+            Box::pin(self.reject_unless_retry(kind)).await?;
+        }
         check_clock(&kv.cluster)?;
-        self.check_size_limit(kind)?;
         self.check_ack_replicas()?;
         if kv.host.throttle.is_active() {
-            // Boxed, so that this rare path does not enlarge the future of every command.
             Box::pin(self.throttle(kind, key, op)).await?;
-            self.check_free_space(kind)?;
+            if self.lacks_free_space(kind) {
+                Box::pin(self.reject_unless_retry(kind)).await?;
+            }
             check_clock(&kv.cluster)?;
         }
         let (id, own_id) = match request.id {
@@ -67,40 +74,6 @@ impl<'a> Serving<'a> {
             }
         };
         Ok(Accepted { key, op, context, id, _own_id: own_id })
-    }
-
-    /// Rejects a write if the disk is full.
-    fn check_free_space(&self, kind: OperationKind) -> Result<(), Error> {
-        let Self { kv, handle, request, .. } = *self;
-        // This error would end the search for the leader, which may have space.
-        let is_redirected = || kind == OperationKind::Log && !handle.leads();
-        // Allow writes that free space. Also allow the meta range, where keyspaces are dropped.
-        if kv.host.is_disk_full()
-            && handle.id() != RangeId::META
-            && request.operation.adds_data()
-            && !is_redirected()
-        {
-            Mark::DiskFull.hit();
-            return Err(Error::new(
-                Reason::DiskFull,
-                "free disk space on this node is below the minimum: it accepts only reads and \
-                 deletes until space is freed",
-            )
-            .retry_after(Duration::from_secs(1)));
-        }
-        Ok(())
-    }
-
-    /// Rejects a write that adds data to a keyspace above its size limit.
-    fn check_size_limit(&self, kind: OperationKind) -> Result<(), Error> {
-        let Self { kv, handle, request, .. } = *self;
-        let (sizes, keyspace) = (&kv.replicas.sizes, handle.record.keyspace);
-        // The error is final, so a follower leaves a log write to the leader, whose size may be newer.
-        let is_redirected = || kind == OperationKind::Log && !handle.leads();
-        if !sizes.was_full(keyspace) || !request.operation.adds_data() || is_redirected() {
-            return Ok(());
-        }
-        sizes.refusal(&kv.cluster, keyspace).map_or(Ok(()), Err)
     }
 }
 

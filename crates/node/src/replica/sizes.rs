@@ -4,6 +4,7 @@
 //! unreachable range keeps its last size, and one without a report counts as empty.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use latitude_directory::{Directory, KeyspaceRecord};
 use latitude_rpc::pb::peer::RangeSize;
@@ -16,6 +17,8 @@ use crate::cluster::Cluster;
 const NEAR_PERCENT: u128 = 80;
 /// The most updates in a row in which missing reports keep a sum from falling: about a minute.
 const HELD_UPDATES_MAX: u32 = 30;
+/// The updates after which the size of a full keyspace includes the writes from before it was known to be full: 10 s.
+const SETTLING_UPDATES: u32 = 5;
 
 /// The size of one copy of a keyspace, and its limit.
 #[derive(Clone, Copy, Default)]
@@ -26,6 +29,10 @@ pub(crate) struct Usage {
     limit: u64,
     /// The number of updates in a row that lacked a range.
     incomplete_updates: u32,
+    /// The number of updates in a row at which it was full.
+    full_updates: u32,
+    /// The largest size during the first [`SETTLING_UPDATES`] of them.
+    settled_bytes: u64,
 }
 
 impl Usage {
@@ -53,18 +60,73 @@ impl Usage {
         u128::from(bytes) * 100 >= u128::from(self.limit) * NEAR_PERCENT
     }
 
-    /// The text of the warning and of the error. The command line recognizes that error by the flag.
+    /// Continues the history of a full keyspace.
+    fn after(mut self, previous: Self) -> Self {
+        if self.is_full() {
+            self.full_updates = previous.full_updates.saturating_add(1);
+            self.settled_bytes = match self.full_updates <= SETTLING_UPDATES {
+                true => self.bytes.max(previous.settled_bytes),
+                false => previous.settled_bytes,
+            };
+        }
+        self
+    }
+
+    fn has_doubled(self) -> bool {
+        self.bytes / 2 > self.settled_bytes.max(self.limit)
+    }
+
+    /// The text of the warning. Only a user who may monitor gets it.
     fn describe(self, name: &str) -> String {
         let (state, effect) = match self.is_full() {
-            true => ("full", ", so it rejects writes that add data"),
+            true => ("full", ", so it rejects writes that make it larger"),
             false => ("nearly full", ""),
         };
-        format!(
-            "the keyspace {name:?} is {state}, with {} of {} bytes{effect}: delete keys, or raise the limit with \
-             `latitude admin keyspace set {name} --max-size BYTES`. Deletes count after a delay",
-            self.bytes, self.limit
-        )
+        let (bytes, limit, remedy) = (self.bytes, self.limit, remedy(name));
+        format!("the keyspace {name:?} is {state}, with {bytes} of {limit} bytes{effect}: {remedy}")
     }
+}
+
+/// A keyspace that is above its limit.
+pub(crate) struct Full {
+    keyspace: Arc<KeyspaceRecord>,
+    /// Whether it has twice the size at which it settled when it became full. Local writes can cause that although each
+    /// of them adds nothing at its own node, so they are then rejected by their kind.
+    pub(crate) has_doubled: bool,
+}
+
+impl Full {
+    /// The error of a local write after the keyspace has doubled.
+    pub(crate) fn refusal_of_local_write(&self) -> Error {
+        let (name, remedy) = (&self.keyspace.name, remedy(&self.keyspace.name));
+        let message = format!(
+            "the keyspace {name:?} is full and has kept growing, so at causal and eventual it accepts only removes \
+             and touches: use level strict, {remedy}"
+        );
+        Error::new(Reason::ValueTooLarge, message)
+    }
+}
+
+/// The error of a write that would make a full keyspace larger. It omits the size, which a writer may have no right
+/// to see.
+///
+/// The reason is that of a full key. Clients of all releases know it, and none retries it.
+pub(crate) fn refusal(directory: &Directory, keyspace: KeyspaceId) -> Error {
+    let record = directory.keyspaces().find(|record| record.id == keyspace);
+    let name = record.map_or("(dropped)", |record| &record.name);
+    let message = format!(
+        "the keyspace {name:?} is full, and this write would make it larger: {}",
+        remedy(name)
+    );
+    Error::new(Reason::ValueTooLarge, message)
+}
+
+/// The command line recognizes the error of a full keyspace by the flag.
+fn remedy(name: &str) -> String {
+    format!(
+        "delete keys, or raise the limit with `latitude admin keyspace set {name} --max-size BYTES`. Deletes count \
+         after a delay"
+    )
 }
 
 /// The reported sizes, and their sums.
@@ -106,9 +168,13 @@ impl KeyspaceSizes {
                 sum.disk_bytes = sum.disk_bytes.saturating_add(size.disk_bytes);
                 ranges.insert(range.id.0, *size);
             }
-            if !is_complete && let Some(previous) = self.sums.read().get(&keyspace.id) {
+            let previous = self.sums.read().get(&keyspace.id).copied();
+            if !is_complete && let Some(previous) = previous {
                 let sum = sums.entry(keyspace.id).or_insert(empty);
-                *sum = sum.held_at(*previous);
+                *sum = sum.held_at(previous);
+            }
+            if let Some(sum) = sums.get_mut(&keyspace.id) {
+                *sum = sum.after(previous.unwrap_or_default());
             }
         }
         *self.sums.write() = sums;
@@ -125,14 +191,12 @@ impl KeyspaceSizes {
         self.sums.read().get(&keyspace).is_some_and(|sum| sum.is_full())
     }
 
-    /// The error for a write that adds data, if the keyspace is above its current limit.
-    ///
-    /// The reason is that of a full key. Clients of all releases know it, and none retries it.
-    pub(crate) fn refusal(&self, cluster: &Cluster, keyspace: KeyspaceId) -> Option<Error> {
+    /// The state of a keyspace, if it is above its current limit.
+    pub(crate) fn full(&self, cluster: &Cluster, keyspace: KeyspaceId) -> Option<Full> {
         let directory = cluster.catalog.current();
         let record = directory.keyspaces().find(|record| record.id == keyspace)?;
         let usage = self.usage(record).filter(|usage| usage.is_full())?;
-        Some(Error::new(Reason::ValueTooLarge, usage.describe(&record.name)))
+        Some(Full { keyspace: Arc::clone(record), has_doubled: usage.has_doubled() })
     }
 
     /// A warning for each keyspace that is near or above its limit.
@@ -171,5 +235,18 @@ mod tests {
             [(false, false), (true, false), (true, false), (true, true)]
         );
         assert_eq!(state(u64::MAX / 2, u64::MAX), (false, false));
+    }
+
+    #[test]
+    fn a_keyspace_has_doubled_only_after_its_size_has_settled() {
+        let doubled = |sizes: &[u64]| {
+            let usage = |bytes| Usage { bytes, limit: 10, ..Usage::default() };
+            sizes.iter().fold(usage(0), |last, bytes| usage(*bytes).after(last)).has_doubled()
+        };
+        assert!(!doubled(&[11, 11, 11, 11, 500]));
+        assert!(!doubled(&[11, 11, 11, 11, 500, 1000]));
+        assert!(doubled(&[11, 11, 11, 11, 500, 700, 900, 1002]));
+        assert!(!doubled(&[11, 11, 11, 11, 11, 500, 22]), "deletes end it");
+        assert!(!doubled(&[11, 11, 11, 11, 11, 10, 500]), "it has become full again");
     }
 }

@@ -24,13 +24,13 @@ async fn a_keyspace_above_its_size_limit_is_restored_whole_and_keeps_the_limit()
         })
         .await?;
         let (_, error) = cli.exits(2, "put k v -k copy").await?;
-        ensure!(
-            error.contains("1800000 of 1048576") && !error.contains("--value-limit"),
-            "{error}"
-        );
+        ensure!(error.contains("\"copy\" is full") && !error.contains("--value-limit"), "{error}");
         cli.ok("admin keyspace set copy --max-size 2MiB").await?;
         let warnings = node.client().admin().status().await?.warnings.concat();
-        ensure!(warnings.contains("\"copy\" is nearly full"), "{warnings}");
+        ensure!(
+            warnings.contains("\"copy\" is nearly full, with 1800000 of 2097152"),
+            "{warnings}"
+        );
         run_all(cli, "put k v -k copy\nadmin keyspace set default --max-size none\nput k v").await
     })
     .await

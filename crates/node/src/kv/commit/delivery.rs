@@ -10,7 +10,7 @@ use latitude_range::{Extension, Step};
 use latitude_types::{Error, Key, Kind, NodeId, Outcome, Reason};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::message::{self, Call, Message, Served, Voted, keyspace_dropped, replica_of};
+use super::message::{self, Call, Message, Room, Served, Voted, keyspace_dropped, replica_of};
 use super::relay;
 use crate::cluster::replica_choice::{Backoff, ReplicaChoice, Target};
 use crate::kv::{Kv, quorum};
@@ -169,7 +169,8 @@ async fn attempt(
 /// The result of the step at this node's voter, if that completes the quorum of a distant leader.
 async fn applied_here(kv: &Kv, call: &Call, here: Option<&Replica>) -> Option<Voted> {
     // A replica has one waiter for each id, so an early Finish would displace its Prepare.
-    let is_awaited = !matches!(call.step, Step::Forget { .. } | Step::EarlyFinish { .. });
+    let is_awaited = !matches!(call.step, Step::Forget { .. } | Step::EarlyFinish { .. })
+        && call.room != Room::Measure;
     let handle = here.filter(|_| call.header.ack_replicas == 0 && is_awaited)?;
     handle.distant_leader(&kv.cluster)?;
     let awaited = handle.group.await_write(call.header.id, call.header.fingerprint);

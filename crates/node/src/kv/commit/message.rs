@@ -38,12 +38,18 @@ pub(super) enum Message {
     /// Like `IsRunning`, but the coordinator must also reach every leader that it waits for. The receiver must have
     /// feature level 9.
     IsProceeding(OperationId),
+    /// A Prepare with its suffix, after a full keyspace has rejected a part. From feature level 9 on.
+    StepWithRoom(Box<Call>, Vec<u8>, Room),
 }
 
 impl Message {
     pub(super) fn step(call: &Call) -> Self {
         let (suffix, call) = (call.step.suffix(), Box::new(call.clone()));
-        if suffix.is_empty() { Self::Step(call) } else { Self::StepWithSuffix(call, suffix) }
+        match call.room {
+            Room::Own if suffix.is_empty() => Self::Step(call),
+            Room::Own => Self::StepWithSuffix(call, suffix),
+            room => Self::StepWithRoom(call, suffix, room),
+        }
     }
 
     /// Wraps this message for a relay.
@@ -61,6 +67,20 @@ pub(crate) struct Call {
     /// The encoded session of a step with conditions and writes.
     pub(crate) token: Option<Vec<u8>>,
     pub(crate) timeout: Duration,
+    #[serde(skip)]
+    pub(crate) room: Room,
+}
+
+/// How a Prepare gets its room in a full keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) enum Room {
+    /// It must free as many bytes as it adds.
+    #[default]
+    Own,
+    /// It is not proposed. The leader returns [`Served::Growth`].
+    Measure,
+    /// It may add this many bytes.
+    Granted(u32),
 }
 
 /// The fields that the calls of a round share.
@@ -84,6 +104,8 @@ pub(super) enum Served {
     Voted(Box<Voted>),
     /// Nothing was proposed, because the keys from this one on are in other ranges.
     SplitAt(Key),
+    /// The bytes that the step would add. Negative if it frees some.
+    Growth(i64),
 }
 
 /// The state of a transaction in a range, and the entry of the step that has returned it.
@@ -154,6 +176,11 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
             call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
             encode(&serve(kv, &call).await)
         }
+        Message::StepWithRoom(mut call, suffix, room) => {
+            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            call.room = room;
+            encode(&serve(kv, &call).await)
+        }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
         Message::IsProceeding(id) => encode(&Ok::<_, Error>(kv.transactions.is_proceeding(&id))),
         Message::Relay { target, message } => {
@@ -182,6 +209,9 @@ pub(super) fn serve<'a>(kv: &'a Kv, call: &'a Call) -> BoxFuture<'a, Result<Serv
         let encoded = Extension::step(&call.step);
         let request = Request::of_step(call, keys[0], &encoded, started)?;
         let serving = Serving { kv, handle: &handle, request: &request, started };
+        if call.room == Room::Measure {
+            return Ok(Served::Growth(Box::pin(serving.measure_part(call.header.id)).await?));
+        }
         let clock = request.session.as_ref().map_or(Timestamp::ZERO, |session| session.clock());
         let admitted = kv.host.clock.admit(clock.max(call.header.clock));
         with_deadline(serving.give_up_at(), admitted).await.map_err(|error| {

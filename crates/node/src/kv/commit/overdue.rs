@@ -22,7 +22,7 @@ use latitude_range::{Prepare, Record, Step};
 use latitude_types::{NodeId, OperationId, Timestamp};
 use tokio::time::sleep;
 
-use super::message::{self, Call, Message};
+use super::message::{self, Call, Message, Room};
 use super::part::Part;
 use super::{monitor, settle};
 use crate::kv::Kv;
@@ -86,6 +86,7 @@ fn ask_instead_of(call: &Call, prepare: &Prepare) -> Call {
         step: Step::Ask { keys, spans, dropped: prepare.dropped },
         token: None,
         timeout: call.timeout,
+        room: Room::Own,
     }
 }
 

@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::message::Call;
+use super::message::{Call, Room};
 use super::part::Part;
 use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{
@@ -271,6 +271,10 @@ impl Request {
             moment: None,
             staleness_max: None,
             ack_replicas: header.ack_replicas,
+            granted_bytes: match call.room {
+                Room::Granted(bytes) => Some(bytes),
+                Room::Own | Room::Measure => None,
+            },
             accept: VecDeque::new(),
             fallback: None,
         })

@@ -1,5 +1,7 @@
 //! Sends one step to all ranges of a transaction, and collects their replies.
 
+mod room;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::decision::{Losses, decide};
 use super::delivery::deliver;
 use super::early_finish::{self, EarlyFinish, LAST_VOTE_WAIT};
-use super::message::{Call, Header, Served, Voted, replica_of};
+use super::message::{Call, Header, Room, Served, Voted, replica_of};
 use super::part::Part;
 use super::relay;
 use super::request::Commit;
@@ -54,6 +56,8 @@ pub(super) struct Round<'a> {
     is_read_only: bool,
     replies: BTreeMap<Part, Option<Result<Box<Voted>, Error>>>,
     early_finish: Option<EarlyFinish>,
+    /// The bytes that parts may add to a full keyspace.
+    granted_bytes: BTreeMap<Part, u32>,
 }
 
 impl<'a> Round<'a> {
@@ -77,6 +81,7 @@ impl<'a> Round<'a> {
             dropped: dropped.len() as u64,
             replies: parts.map(|part| (part, None)).collect(),
             early_finish: None,
+            granted_bytes: BTreeMap::new(),
         }
     }
 
@@ -121,6 +126,7 @@ impl<'a> Round<'a> {
             match result {
                 Ok(Served::Voted(voted)) => _ = self.replies.insert(part, Some(Ok(voted))),
                 Err(error) => _ = self.replies.insert(part, Some(Err(error))),
+                Ok(Served::Growth(_)) => unreachable!("no phase is a measurement"),
                 Ok(Served::SplitAt(key)) => {
                     self.replies.remove(&part);
                     unsent = part.split_at(&key).into();
@@ -263,6 +269,7 @@ impl<'a> Round<'a> {
             step: Step::EarlyFinish { keys, spans, dropped: self.dropped, highest, floor_id },
             token: None,
             timeout: Duration::ZERO,
+            room: Room::Own,
         };
         self.early_finish = Some(EarlyFinish::send(self.kv, part, call, until));
     }
@@ -293,6 +300,10 @@ impl<'a> Round<'a> {
             step,
             token: session,
             timeout: Duration::ZERO,
+            room: match (phase, self.granted_bytes.get(&part)) {
+                (Phase::Prepare(..), Some(bytes)) => Room::Granted(*bytes),
+                _ => Room::Own,
+            },
         };
         let delivered = deliver(self.kv, call, part.keys[0].clone(), until);
         let commits = matches!(phase, Phase::Finish(Outcome::Committed(_)));

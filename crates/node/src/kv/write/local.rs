@@ -122,6 +122,8 @@ impl Serving<'_> {
         let taken = match in_base {
             // Folded already: every node with the base has it.
             true => None,
+            // Boxed, so that this rare path does not enlarge the future of every command.
+            false if self.needs_room() => Some(Box::pin(self.write_if_room(draft)).await?),
             false => Some(kv.streams.write(draft, request.deadline).await?),
         };
         let durable_on = match taken {

@@ -70,11 +70,17 @@ impl Serving<'_> {
                 // Boxed, so that this rare path does not enlarge the future of every command.
                 break Box::pin(self.write_in_turn(operation(), None)).await?;
             }
-            let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
-            let proposal =
-                timeout_at(deadline, handle.proposer.propose(operation(), None, attempt, deadline))
-                    .await;
-            let written = self.proposal_result(proposal)?;
+            let written = if self.needs_room() {
+                Box::pin(self.propose_if_room(operation(), None)).await?
+            } else {
+                let (attempt, deadline) = (self.attempt(id)?, self.give_up_at());
+                let proposal = timeout_at(
+                    deadline,
+                    handle.proposer.propose(operation(), None, attempt, deadline),
+                )
+                .await;
+                self.proposal_result(proposal)?
+            };
             match written.reply.result {
                 Err(Refusal::FenceInUse) => {}
                 Err(Refusal::Locked(_)) => meets_locks = true,
@@ -109,13 +115,25 @@ impl Serving<'_> {
         must_fold
     }
 
-    /// Proposes an operation once. The first poll queues it.
+    /// Proposes an operation once. The first poll queues it, unless it needs room in a full keyspace.
     pub(crate) async fn propose(&self, operation: LogOperation) -> Result<Written, Error> {
         self.propose_after_walk(operation, None).await
     }
 
     /// Like [`Self::propose`], for a step whose spans may have been walked.
     pub(super) async fn propose_after_walk(
+        &self,
+        operation: LogOperation,
+        walk: Option<Arc<Walk>>,
+    ) -> Result<Written, Error> {
+        if self.needs_room() {
+            return Box::pin(self.propose_if_room(operation, walk)).await;
+        }
+        self.propose_unchecked(operation, walk).await
+    }
+
+    /// Proposes an operation whatever the size of its keyspace.
+    pub(super) async fn propose_unchecked(
         &self,
         operation: LogOperation,
         walk: Option<Arc<Walk>>,
@@ -153,6 +171,7 @@ impl Serving<'_> {
         let (key, op, _) = request.operation.as_write().expect("only a write has a log entry");
         let lock_time = self.lock_time(op)?;
         let done = reply.result.map_err(Refusal::into_error)?;
+        self.check_added_condition(&done)?;
         let result = result_of(op, &done, lock_time);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.

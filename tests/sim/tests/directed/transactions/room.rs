@@ -1,5 +1,7 @@
 //! The writes that a full disk and a full keyspace accept.
 
+mod effects;
+
 use anyhow::{Result, ensure};
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, Reason, Transaction, wire};
@@ -15,8 +17,18 @@ fn limited() -> wire::CreateKeyspaceRequest {
     wire::CreateKeyspaceRequest { max_size_bytes: LIMIT, ..split_at(&["m"]) }
 }
 
-fn delete(key: &'static str) -> wire::CommitWrite {
-    write(Write::Delete(wire::Delete { key: key.into(), ..Default::default() }))
+fn delete(key: &str) -> wire::CommitWrite {
+    write(Write::Delete(wire::Delete { key: key.to_owned().into(), ..Default::default() }))
+}
+
+fn put_of(key: &str, len: usize) -> wire::Put {
+    wire::Put { key: key.to_owned().into(), value: vec![0; len].into(), ..Default::default() }
+}
+
+fn exists(key: &'static str) -> wire::CommitCondition {
+    let expected = Some(wire::condition::Expected::Exists(true));
+    let condition = Some(wire::Condition { key: key.into(), expected });
+    wire::CommitCondition { condition, ..Default::default() }
 }
 
 /// Waits for a count, its report and the next poll, and then checks the size that each node knows.
@@ -41,14 +53,9 @@ async fn fill(script: &Script) -> Result<()> {
 /// Runs transactions in one range and in two. They leave the keys "y" and "z".
 async fn only_transactions_that_add_data_fail(script: &Script, reason: Reason) -> Result<()> {
     for key in ["d", "w"] {
-        let added = write(Write::Put(wire::Put { key: key.into(), ..Default::default() }));
-        ensure_refused(&script.host.send(1, commit(vec![delete("a"), added])).await, reason)?;
+        let writes = vec![delete("a"), write(Write::Put(put_of(key, 200)))];
+        ensure_refused(&script.host.send(1, commit(writes)).await, reason)?;
     }
-    let exists = |key: &'static str| {
-        let expected = Some(wire::condition::Expected::Exists(true));
-        let condition = Some(wire::Condition { key: key.into(), expected });
-        wire::CommitCondition { condition, ..Default::default() }
-    };
     for (checked, deleted) in [
         (["a", "b"], vec![]),
         (["a", "z"], vec![]),
