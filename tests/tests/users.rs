@@ -8,6 +8,7 @@ mod limits;
 mod logins;
 mod restored;
 mod sdks;
+mod sizes;
 
 use std::time::Duration;
 

@@ -25,6 +25,7 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use self::placement::{lead_from_best_region, nodes_with_load, place_on_live};
+use crate::auth::access::{self, Principal};
 use crate::control::records::first_generation;
 use crate::kv::meta::{self, Record, allocate};
 use crate::kv::probe::wait_until_served;
@@ -240,10 +241,19 @@ pub(crate) async fn drop_keyspace(
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
 
-pub(crate) fn list_keyspaces(kv: &Kv) -> Result<v1::ListKeyspacesReply, Error> {
+/// Lists all keyspaces, with the sizes that the principal may see.
+pub(crate) fn list_keyspaces(
+    kv: &Kv,
+    principal: &Principal,
+) -> Result<v1::ListKeyspacesReply, Error> {
     let directory = kv.cluster.catalog.current();
     let keyspaces = directory.keyspaces().map(|keyspace| v1::KeyspaceStatus {
-        size_bytes: kv.replicas.sizes.usage(keyspace).map(|usage| usage.bytes),
+        size_bytes: kv
+            .replicas
+            .sizes
+            .usage(keyspace)
+            .map(|usage| usage.bytes)
+            .filter(|_| access::may_see_size(principal, &keyspace.name, &directory)),
         ..keyspace_status(&directory, keyspace)
     });
     Ok(v1::ListKeyspacesReply { keyspaces: keyspaces.collect() })

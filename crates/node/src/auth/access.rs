@@ -264,6 +264,15 @@ pub(crate) fn may_see(
     directory.users().allows(name, intent)
 }
 
+/// Whether the size of a keyspace may be shown to the principal. Its changes reveal the length of each row, so the
+/// right to read a prefix is not enough.
+pub(crate) fn may_see_size(principal: &Principal, keyspace: &str, directory: &Directory) -> bool {
+    let Some(name) = principal.user() else { return true };
+    let span = &KeySpan::all();
+    let read = Intent::Data { right: Right::Read, keyspace, span, level: Level::Eventual };
+    [Intent::Monitor, read].into_iter().any(|intent| directory.users().allows(name, intent))
+}
+
 /// Checks whether the principal may list the ranges of a keyspace.
 pub(crate) fn check_locate(
     principal: &Principal,

@@ -166,10 +166,12 @@ impl Admin for Services {
 
     async fn list_keyspaces(
         &self,
-        _request: Request<v1::ListKeyspacesRequest>,
+        request: Request<v1::ListKeyspacesRequest>,
     ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
         let control = self.joined().await?;
-        keyspaces::list_keyspaces(&control.kv).map(Response::new).map_err(status)
+        keyspaces::list_keyspaces(&control.kv, &principal(&request)?)
+            .map(Response::new)
+            .map_err(status)
     }
 
     async fn drop_keyspace(
