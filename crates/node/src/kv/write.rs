@@ -8,6 +8,7 @@ mod first_copy;
 mod follower;
 mod full_disk;
 mod full_keyspace;
+mod hand_over;
 mod local;
 pub(super) mod log;
 mod queue;

@@ -32,6 +32,9 @@ impl Serving<'_> {
                 return Ok(());
             }
         }
+        if kind == OperationKind::Log {
+            self.hand_over().await?;
+        }
         if !self.lacks_free_space(kind) {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! The writes that a full disk and a full keyspace accept.
 
 mod effects;
+mod hand_over;
 
 use anyhow::{Result, ensure};
 use latitude_client::wire::command::Operation;
