@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use latitude_rpc::pb::peer::HealthReport;
-use latitude_types::{NodeId, OperationId};
+use latitude_types::{KeyspaceId, NodeId, OperationId};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -120,6 +120,7 @@ impl Host {
     pub(crate) async fn pass_throttle(
         &self,
         debtor: Debtor,
+        keyspace: KeyspaceId,
         id: Option<OperationId>,
         bytes: u64,
         until: Instant,
@@ -129,7 +130,7 @@ impl Host {
             let state = &mut *self.throttle.state.lock();
             let waiting: usize = state.queues.values().map(Queue::waiting).sum();
             let Some(queue) = state.queues.get_mut(&debtor) else { return Ok(()) };
-            if queue.try_pass(bytes) {
+            if queue.try_pass(keyspace, bytes) {
                 return Ok(());
             }
             // A quarter of the node's slots stays free for reads and locks.
@@ -139,7 +140,7 @@ impl Host {
             state.attempts += 1;
             let now = self.clock.estimate();
             let arrival = id.map_or(now, |id| state.arrivals.first(id, now));
-            let place = Place { arrival, attempt: state.attempts };
+            let place = Place { arrival, attempt: state.attempts, keyspace };
             queue.push(place, bytes, sender);
             place
         };

@@ -154,6 +154,30 @@ fn a_long_wait_is_refused_with_a_hint_and_a_full_disk_keeps_its_error() {
 }
 
 #[test]
+fn writes_to_another_keyspace_pass_a_full_queue() {
+    play(with_long_logs(6, 1), split_at(&[]), async |script| {
+        let request = wire::CreateKeyspaceRequest { name: "other".into(), ..split_at(&[]) };
+        script.host.client.admin().create_keyspace(request).await?;
+        let other = script.host.client.keyspace("other");
+        set_files(script, 1, FAR_BEHIND).await;
+        let light = async {
+            for level in [Level::Strict, Level::Causal, Level::Strict] {
+                sleep(SECOND / 2).await;
+                let began = script.host.now();
+                other.clone().with_level(level).put("k", "v").await?;
+                let took = script.host.now() - began;
+                ensure!(took < SECOND / 2, "a {level} put took {took:?}");
+            }
+            Ok(())
+        };
+        let (flooded, light) = join(burst(script, 1, Level::Strict, 60), light).await;
+        let (refused, took) = flooded?;
+        ensure!(!refused.is_empty() && took > 2 * SECOND, "the queue was short: {took:?}");
+        light
+    });
+}
+
+#[test]
 fn an_add_to_a_large_set_is_charged_for_the_whole_set() {
     let mut keyspace = split_at(&[]);
     keyspace.set_type(wire::ValueType::Set);

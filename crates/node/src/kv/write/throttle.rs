@@ -33,7 +33,8 @@ impl Serving<'_> {
         // The rest of the time is for the write itself: a timeout there would leave its outcome unknown.
         let until = began + self.give_up_at().saturating_duration_since(began) * 3 / 4;
         let _waiting = Stage::Queue.begin();
-        let passed = host.pass_throttle(debtor, id, self.stored_bytes(key, op), until).await;
+        let (keyspace, bytes) = (self.handle.record.keyspace, self.stored_bytes(key, op));
+        let passed = host.pass_throttle(debtor, keyspace, id, bytes, until).await;
         host.metrics.shedding.observe_delay(node, began.elapsed());
         passed.map_err(|retry_after| {
             host.metrics.shedding.count(Cause::CompactionDebt);
