@@ -1,7 +1,7 @@
 //! Scenarios that measure expiry, watches, locks, backups, overload, large data and growth, on temporary nodes.
 //!
 //! ```text
-//!   backup, expiry, idle_watch, large, latency, overload, scaling ──▶ Latitude
+//!   backup, expiry, idle_watch, large, latency, neighbours, overload, scaling ──▶ Latitude
 //!   http, watch, locks, transactions ─▶ turns ─▶ connection ─▶ Latitude and etcd, in alternating rounds
 //!   failover ─▶ Latitude and etcd, across regions
 //! ```
@@ -16,7 +16,9 @@ mod http;
 mod idle_watch;
 mod large;
 mod latency;
+mod lock_probe;
 mod locks;
+mod neighbours;
 mod overload;
 mod scaling;
 pub(crate) mod steady;
@@ -62,6 +64,9 @@ pub enum Scenario {
     /// Offer several times the capacity, and measure what succeeds and how fast latency recovers
     #[command(after_help = overload::HELP)]
     Overload(overload::OverloadArgs),
+    /// Flood one keyspace in seven ways, and measure the delay and the lost locks of other clients
+    #[command(after_help = neighbours::HELP)]
+    Neighbours(neighbours::NeighboursArgs),
     /// Load more data than fits in memory, and measure gets, restarts, outages, a backup and a restore
     #[command(after_help = large::HELP)]
     Large(large::LargeArgs),
@@ -71,7 +76,7 @@ pub enum Scenario {
     /// Measure how the CPU time of the busiest node falls as nodes are added
     #[command(after_help = scaling::HELP)]
     Scaling(scaling::ScalingArgs),
-    /// Measure the outage after a killed leader, an isolated leader and one cut link
+    /// Measure the outage after a fault at the leader
     #[command(after_help = failover::HELP)]
     Failover(failover::FailoverArgs),
 }
@@ -96,6 +101,7 @@ impl Scenario {
             Self::IdleWatch(args) => Box::pin(idle_watch::measure(args, &this, progress)).await,
             Self::Backup(args) => Box::pin(backup::measure(args, &this, progress)).await,
             Self::Overload(args) => Box::pin(overload::measure(args, &this, progress)).await,
+            Self::Neighbours(args) => Box::pin(neighbours::measure(args, &this, progress)).await,
             Self::Large(args) => Box::pin(large::measure(args, &this, progress)).await,
             Self::Latency(args) => Box::pin(latency::measure(args, &this, progress)).await,
             Self::Scaling(args) => Box::pin(scaling::measure(args, &this, progress)).await,

@@ -115,14 +115,46 @@ fn an_overload_reports_each_phase_and_skips_the_puts_beyond_its_bound() -> Resul
     let phases: Vec<_> = rows.iter().filter_map(|row| row["phase"].as_str()).collect();
     ensure!(phases == ["capacity", "normal", "100x", "recovery"], "{rows:?}");
     for row in &rows[1..] {
-        ensure!(row["elections"].is_u64() && row["locks_lost"].is_u64(), "{row}");
+        let locks =
+            ["locks_lost", "longest_renewal_ms", "idle_locks_lost", "idle_longest_renewal_ms"];
+        ensure!(row["elections"].is_u64() && locks.iter().all(|name| row[name].is_u64()), "{row}");
     }
+    ensure!(rows.iter().any(|row| row["node_latency_ms"]["p99"].is_f64()), "{rows:?}");
     ensure!(rows.iter().any(|row| row["latency_ms"]["p99"].is_f64()), "{rows:?}");
     let [offered, planned] =
         ["offered_per_second", "planned_per_second"].map(|rate| rows[2][rate].as_f64());
     ensure!(offered.is_some() && offered < planned, "{rows:?}");
     ensure!(rows[2]["offered_to_capacity"].is_f64(), "{rows:?}");
     ensure!(rows[3].get("normal_after_seconds").is_some(), "{rows:?}");
+    Ok(())
+}
+
+#[test]
+fn floods_reach_the_nodes_while_their_neighbours_are_measured() -> Result<()> {
+    let rows = json_lines(
+        "bench neighbours --floods scans,watchers --seconds 1 --in-flight 2 --rows 30 --watchers 6 --output json",
+    )?;
+    let [scans, watchers] = &rows[..] else { bail!("{rows:?}") };
+    for row in &rows {
+        for figure in ["/operations_per_second", "/node_cores/flood", "/light/flood_ms/max"] {
+            ensure!(row.pointer(figure).and_then(Value::as_f64) > Some(0.0), "{figure}: {row}");
+        }
+        ensure!(row["elections"].is_u64() && row["locks_lost"].is_u64(), "{row}");
+        // The verdict depends on the machine's speed.
+        ensure!(["kept", "broken", "untested"].iter().any(|word| row["promise"] == *word), "{row}");
+    }
+    ensure!(scans["flood"] == "scans" && scans["errors"]["WRONG_RESULT"].is_null(), "{scans}");
+    ensure!(watchers["watches_at_nodes"] == 6, "{watchers}");
+    Ok(())
+}
+
+#[test]
+fn an_unknown_flood_or_an_impossible_size_is_a_usage_error() -> Result<()> {
+    for (flags, hint) in [("--floods gets", "large-set"), ("--in-flight 0", "1..=10000")] {
+        let ran = run(&format!("bench neighbours {flags}"))?;
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        ensure!(ran.status.code() == Some(2) && printed.contains(hint), "{ran:?}");
+    }
     Ok(())
 }
 
@@ -159,11 +191,14 @@ fn large_data_that_exceeds_the_disk_is_refused() -> Result<()> {
 
 #[test]
 fn a_killed_leader_and_a_cut_link_interrupt_the_puts_from_eu() -> Result<()> {
-    let rows = json_lines("bench failover --faults kill,cut --rounds 1 --seconds 2 --output json")?;
+    let rows = json_lines(
+        "bench failover --faults kill,cut,term,full --rounds 1 --seconds 2 --output json",
+    )?;
     let regions: Vec<_> = rows.iter().filter_map(|row| row["region"].as_str()).collect();
-    ensure!(regions.join(" ") == "eu ap eu us ap", "{rows:?}");
+    ensure!(regions.join(" ") == "eu ap eu us ap eu ap eu ap", "{rows:?}");
+    ensure!(rows.iter().all(|row| row["disk_full"] == 0), "{rows:?}");
     // An election and a detour both need the round trip of 220 ms between eu and ap.
-    for row in rows.iter().filter(|row| row["region"] == "eu") {
+    for row in rows.iter().filter(|row| row["region"] == "eu" && row["fault"] != "stopped leader") {
         ensure!(row["outage_seconds"].as_f64() > Some(0.2), "{row}");
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
 type Render = fn(&Rows) -> Result<String>;
 
 /// Each table with the name of its markers.
-pub(super) const ALL: [(&str, Render); 13] = [
+pub(super) const ALL: [(&str, Render); 14] = [
     ("regions", regions),
     ("queries", queries),
     ("failover", failover),
@@ -21,6 +21,7 @@ pub(super) const ALL: [(&str, Render); 13] = [
     ("large", large),
     ("outages", outages),
     ("overload", overload),
+    ("neighbours", neighbours),
     ("commands", commands),
 ];
 
@@ -268,6 +269,24 @@ fn overload(rows: &Rows) -> Result<String> {
         Some(seconds) => format!("{table}\nLatency was normal {seconds} s after the overload.\n"),
         None => format!("{table}\nLatency did not return to normal within the last phase.\n"),
     })
+}
+
+fn neighbours(rows: &Rows) -> Result<String> {
+    let Rows(floods) = rows.select(json!({ "kind": "neighbours" }))?;
+    let pointers = [
+        "/flood",
+        RATE,
+        "/node_cores/flood",
+        "/light/idle_ms/p50",
+        "/light/flood_ms/p50",
+        "/light/delay_ms",
+        "/light/failed",
+        "/locks_lost",
+        "/elections",
+        "/promise",
+    ];
+    let header = "flood | per second | cores of the nodes | idle median, ms | median, ms | longest delay, ms | failed | locks lost | elections | promise";
+    Ok(table(header, floods.iter().map(|flood| cells(flood, &pointers))))
 }
 
 fn commands(rows: &Rows) -> Result<String> {
