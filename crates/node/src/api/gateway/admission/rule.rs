@@ -1,13 +1,16 @@
 //! Decides which requests a node refuses under overload. It has no clock and no I/O.
 //!
 //! ```text
-//!   keeps a lock? ─ no ─▶ its queue is too long, and its connection is busy? ─ yes ─▶ refuse
-//!        │ yes                         │ no
+//!   keeps a lock? ─ no ─▶ a queue is too long, and its connection is busy? ─ yes ─▶ refuse
+//!        │ yes                       │ no
 //!        └──────────▶ a shared slot is free, or one in a reserve that it may use? ─ no ─▶ refuse
 //! ```
 //!
 //! Nothing waits here: requests queue in their ranges, and this rule observes how long they took. As in CoDel, only
 //! a delay that persists counts as overload. A burst, an election or a pause delays just the requests in flight.
+//!
+//! Ranges also share the node's CPU, links and disk. So each request is in two queues: that of its range, and a *joint*
+//! one of all ranges. One prompt reply ends a queue's delay, so the joint queue refuses only while all ranges are slow.
 //!
 //! A reserve admits a request if its connection, user or queue has fewer requests in flight than the reserve has free
 //! slots. So the busy ones cannot empty it, and one with less load still finds room.
@@ -36,6 +39,8 @@ const LIGHT_REQUESTS: usize = 32;
 /// With fewer requests in flight, the node is slow rather than overloaded, and refusals would only shrink its log
 /// entries. A request may then queue for half of its timeout. One SDK connection stays below this.
 const BUSY_REQUESTS: usize = 1024;
+/// A request may wait in its joint queue for one part in this many of its timeout.
+const TIMEOUT_PER_JOINT_DELAY: u32 = 4;
 /// The renewals and releases of locks that are admitted beyond the shared slots.
 const LOCK_RESERVE: usize = 1024;
 /// Each other reserve has one slot for this many shared ones.
@@ -48,10 +53,17 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 /// The requests that wait for the same thing, and so have a similar delay.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct QueueId {
-    /// `None` if the request names no known keyspace or no key.
+    /// `None` for a joint queue, and if the request names no known keyspace or no key.
     pub(super) range: Option<RangeId>,
     pub(super) wire_level: i32,
     pub(super) class: Option<OperationClass>,
+}
+
+impl QueueId {
+    /// The id of the joint queue, which has the same kind of request for all ranges.
+    fn joint(self) -> Self {
+        Self { range: None, ..self }
+    }
 }
 
 /// The properties of a request that decide its admission.
@@ -72,6 +84,8 @@ pub(super) struct Ticket {
     pub(super) began: Duration,
     /// The length of its queue, including itself.
     position: usize,
+    /// The same for its joint queue.
+    joint_position: usize,
 }
 
 /// How a request ended, which decides what its delay says about its queue.
@@ -96,10 +110,11 @@ pub(super) struct Rule {
     shared_slots: usize,
     /// The slots in use, indexed by [`Pool`].
     used: [usize; 5],
-    /// The three maps have entries only while requests are in flight.
+    /// The four maps have entries only while requests are in flight.
     connections: BTreeMap<u32, usize>,
     users: BTreeMap<u32, usize>,
-    queues: BTreeMap<QueueId, Queue>,
+    queues: Queues,
+    joint_queues: Queues,
 }
 
 /// The shared slots, and the reserves beyond them.
@@ -113,9 +128,23 @@ enum Pool {
 }
 
 #[derive(Default)]
+struct Queues(BTreeMap<QueueId, Queue>);
+
+#[derive(Default)]
 struct Queue {
     len: usize,
     delayed: Option<Delayed>,
+}
+
+/// What a finished request shows about one of its queues.
+#[derive(Clone, Copy)]
+struct Sample {
+    range: Option<RangeId>,
+    began: Duration,
+    /// The length of the queue at `began`, including the request.
+    position: usize,
+    end: End,
+    delay: Duration,
 }
 
 /// An unbroken series of delayed requests. It begins with a success.
@@ -125,6 +154,8 @@ struct Delayed {
     /// The length of the queue at `first`.
     first_len: usize,
     last: Duration,
+    /// The range of all its successes. `None` if they were in several ranges.
+    only_range: Option<RangeId>,
     /// The delay for each request in the queue, by Little's law. `None` until the delay persists.
     per_request: Option<Duration>,
 }
@@ -148,9 +179,9 @@ impl Rule {
         self.used[pool as usize] += 1;
         *self.connections.entry(arrival.connection).or_default() += 1;
         *self.users.entry(arrival.user).or_default() += 1;
-        let queue = self.queues.entry(arrival.queue).or_default();
-        queue.len += 1;
-        Ok(Ticket { arrival, pool, began: now, position: queue.len })
+        let position = self.queues.enter(arrival.queue);
+        let joint_position = self.joint_queues.enter(arrival.queue.joint());
+        Ok(Ticket { arrival, pool, began: now, position, joint_position })
     }
 
     /// Frees a request's slot. `delay` is the time that it spent in queues.
@@ -158,34 +189,43 @@ impl Rule {
         self.used[ticket.pool as usize] -= 1;
         count_down(&mut self.connections, ticket.arrival.connection);
         count_down(&mut self.users, ticket.arrival.user);
-        let queue = self.queues.get_mut(&ticket.arrival.queue).expect("a ticket has a queue");
-        let shows_delay = match end {
-            End::Served => true,
-            End::TimedOut => delay >= DELAY_DRAINED && queue.recent_delay(now).is_some(),
-            End::Other => false,
-        };
-        if shows_delay {
-            queue.observe(ticket, delay, now);
-        }
-        queue.len -= 1;
-        if queue.len == 0 {
-            self.queues.remove(&ticket.arrival.queue);
-        }
+        let Arrival { queue, keeps_or_frees_lock, .. } = ticket.arrival;
+        let (range, began, position) = (queue.range, ticket.began, ticket.position);
+        let sample = Sample { range, began, position, end, delay };
+        self.queues.leave(queue, sample, now);
+        // Renewals pass the requests that wait, so a prompt one says nothing about those.
+        let end = if keeps_or_frees_lock { End::Other } else { end };
+        let sample = Sample { position: ticket.joint_position, end, ..sample };
+        self.joint_queues.leave(queue.joint(), sample, now);
     }
 
     /// By how much the request would wait too long. `None` if it may queue.
     fn excess_delay(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
-        let queue = self.queues.get(&arrival.queue)?;
-        let expected = queue.recent_delay(now)?.per_request? * queue.len as u32;
-        let is_light = count(&self.connections, arrival.connection).min(queue.len) < LIGHT_REQUESTS;
+        let is_light = count(&self.connections, arrival.connection) < LIGHT_REQUESTS;
         if is_light || arrival.keeps_or_frees_lock {
             return None;
         }
+        self.excess_in_range(arrival, now).or_else(|| self.excess_in_node(arrival, now))
+    }
+
+    fn excess_in_range(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
+        let queue =
+            self.queues.0.get(&arrival.queue).filter(|queue| queue.len >= LIGHT_REQUESTS)?;
         let acceptable = match self.in_flight() < BUSY_REQUESTS {
             true => DELAY_TARGET.max(arrival.timeout / 2),
             false => DELAY_TARGET,
         };
-        expected.checked_sub(acceptable)
+        queue.expected_delay(now)?.checked_sub(acceptable)
+    }
+
+    fn excess_in_node(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
+        let queue = self.joint_queues.0.get(&arrival.queue.joint())?;
+        // The delay of one range says nothing about the others, even if it is the only one with requests.
+        if queue.delayed?.only_range.is_some() {
+            return None;
+        }
+        let acceptable = DELAY_TARGET.max(arrival.timeout / TIMEOUT_PER_JOINT_DELAY);
+        queue.expected_delay(now)?.checked_sub(acceptable)
     }
 
     fn pool_with_room(&self, arrival: &Arrival) -> Option<Pool> {
@@ -195,9 +235,7 @@ impl Rule {
                 Pool::Shared => (self.shared_slots, 0),
                 Pool::Locks if arrival.keeps_or_frees_lock => (LOCK_RESERVE, 0),
                 Pool::Locks => return false,
-                Pool::Queues => {
-                    (reserve, self.queues.get(&arrival.queue).map_or(0, |queue| queue.len))
-                }
+                Pool::Queues => (reserve, self.queues.len_of(arrival.queue)),
                 Pool::Users => (reserve, count(&self.users, arrival.user)),
                 Pool::Connections => {
                     (reserve, CONNECTION_WEIGHT * count(&self.connections, arrival.connection))
@@ -211,20 +249,63 @@ impl Rule {
     }
 }
 
+impl Queues {
+    fn len_of(&self, id: QueueId) -> usize {
+        self.0.get(&id).map_or(0, |queue| queue.len)
+    }
+
+    /// Returns the length of the queue, including the new request.
+    fn enter(&mut self, id: QueueId) -> usize {
+        let queue = self.0.entry(id).or_default();
+        queue.len += 1;
+        queue.len
+    }
+
+    fn leave(&mut self, id: QueueId, sample: Sample, now: Duration) {
+        let queue = self.0.get_mut(&id).expect("a ticket has a queue");
+        let shows_delay = match sample.end {
+            End::Served => true,
+            End::TimedOut => sample.delay >= DELAY_DRAINED && queue.recent_delay(now).is_some(),
+            End::Other => false,
+        };
+        if shows_delay {
+            queue.observe(sample, now);
+        }
+        queue.len -= 1;
+        if queue.len == 0 {
+            self.0.remove(&id);
+        }
+    }
+}
+
 impl Queue {
     fn recent_delay(&self, now: Duration) -> Option<Delayed> {
         self.delayed.filter(|delayed| now < delayed.last + STUCK_AFTER)
     }
 
-    fn observe(&mut self, ticket: &Ticket, delay: Duration, now: Duration) {
+    /// How long a new request would wait. `None` unless a delay persists.
+    fn expected_delay(&self, now: Duration) -> Option<Duration> {
+        Some(self.recent_delay(now)?.per_request? * self.len as u32)
+    }
+
+    fn observe(&mut self, Sample { range, began, position, end, delay }: Sample, now: Duration) {
         self.delayed = (delay >= DELAY_DRAINED).then(|| {
-            let begins = Delayed { first: now, first_len: self.len, last: now, per_request: None };
+            let begins = Delayed {
+                first: now,
+                first_len: self.len,
+                last: now,
+                only_range: range,
+                per_request: None,
+            };
             let mut delayed = Delayed { last: now, ..self.recent_delay(now).unwrap_or(begins) };
+            if matches!(end, End::Served) && delayed.only_range != range {
+                delayed.only_range = None;
+            }
             let has_grown = self.len >= PERSISTS_AT_GROWTH * delayed.first_len;
             let wait = if has_grown { Duration::ZERO } else { PERSISTS_AFTER };
-            if ticket.began >= delayed.first + wait {
+            if began >= delayed.first + wait {
                 // A request also waits for those behind it that share its log entry.
-                delayed.per_request = Some(delay / ticket.position.max(self.len) as u32);
+                delayed.per_request = Some(delay / position.max(self.len) as u32);
             }
             delayed
         });

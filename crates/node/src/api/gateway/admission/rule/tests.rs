@@ -16,10 +16,13 @@ fn fill(rule: &mut Rule, arrival: Arrival) -> Vec<Ticket> {
     from_fn(|| rule.admit(arrival, Duration::ZERO).ok()).collect()
 }
 
-/// A range that serves one client's requests in order.
+/// A node that serves one client's requests in order.
 struct Model {
     rule: Rule,
     arrival: Arrival,
+    /// The requests go to this many ranges in turn, from range 1 on.
+    ranges: u64,
+    offered: u64,
     queue: VecDeque<Ticket>,
     now: Duration,
     last_delay: Duration,
@@ -32,6 +35,8 @@ impl Model {
         Self {
             rule: Rule::new(1 << 20),
             arrival: write(1, 1, 1),
+            ranges: 1,
+            offered: 0,
             queue: VecDeque::new(),
             now,
             last_delay,
@@ -45,7 +50,8 @@ impl Model {
         for _ in 0..seconds * 100 {
             self.serve_for_10_ms(rate);
             let room = window.saturating_sub(self.queue.len());
-            self.queue.extend(from_fn(|| self.rule.admit(self.arrival, self.now).ok()).take(room));
+            let admitted: Vec<_> = from_fn(|| self.offer().ok()).take(room).collect();
+            self.queue.extend(admitted);
             has_refused |= self.queue.len() < window;
         }
         has_refused
@@ -57,12 +63,19 @@ impl Model {
         for _ in 0..seconds * 100 {
             self.serve_for_10_ms(rate);
             for _ in 0..offered / 100 {
-                let ticket = self.rule.admit(self.arrival, self.now);
+                let ticket = self.offer();
                 has_refused |= ticket.is_err();
                 self.queue.extend(ticket);
             }
         }
         has_refused
+    }
+
+    fn offer(&mut self) -> Result<Ticket, Refusal> {
+        self.offered += 1;
+        let range = Some(RangeId(1 + self.offered % self.ranges));
+        let queue = QueueId { range, ..self.arrival.queue };
+        self.rule.admit(Arrival { queue, ..self.arrival }, self.now)
     }
 
     fn serve_for_10_ms(&mut self, rate: usize) {
@@ -80,6 +93,20 @@ impl Model {
         let mut model = Self::new();
         assert!(model.run(10, 8_000, 4_000));
         model
+    }
+
+    /// No range has enough requests in flight for a refusal of its own.
+    fn overloaded_in_many_ranges(timeout: Duration) -> Self {
+        let mut model = Self { ranges: 1_000, ..Self::new() };
+        model.arrival.timeout = timeout;
+        assert!(model.run(10, 8_000, 2_000));
+        model
+    }
+
+    /// Admits a request, and finishes it without a delay.
+    fn serve_at_once(&mut self, arrival: Arrival) {
+        let ticket = self.rule.admit(arrival, self.now).unwrap();
+        self.rule.finish(&ticket, End::Served, Duration::ZERO, self.now);
     }
 
     fn admitted(&mut self, arrival: Arrival) -> usize {
@@ -110,11 +137,55 @@ fn a_standing_queue_spares_light_connections_locks_and_other_ranges() {
 }
 
 #[test]
-fn pauses_and_elections_are_no_overload() {
+fn a_queue_across_many_ranges_shrinks_to_a_quarter_of_the_timeout_or_the_target() {
+    for (timeout, expected_ms) in [(SECOND * 3 / 2, 500), (10 * SECOND, 2_500)] {
+        let mut model = Model::overloaded_in_many_ranges(timeout);
+        assert!(model.run(5, 8_000, 2_000));
+        assert!(model.last_delay.as_millis().abs_diff(expected_ms) < 100, "{:?}", model.last_delay);
+        model.run(4, 100, 2_000);
+        assert!(!model.run(1, 8_000, 2_000), "a burst is no overload");
+    }
+}
+
+#[test]
+fn a_queue_across_many_ranges_spares_light_connections_locks_and_other_kinds_of_requests() {
+    let mut model = Model::overloaded_in_many_ranges(10 * SECOND);
+    let busy = write(1, 1, 2_000);
+    assert_eq!(model.admitted(busy), 0);
+    assert_eq!(model.admitted(write(1, 2, 1)), LIGHT_REQUESTS);
+    assert_eq!(model.admitted(Arrival { keeps_or_frees_lock: true, ..busy }), 100);
+    let gets = QueueId { class: Some(OperationClass::Get), ..busy.queue };
+    assert_eq!(model.admitted(Arrival { queue: gets, ..busy }), 100);
+}
+
+#[test]
+fn a_prompt_reply_shows_that_the_node_is_not_the_bottleneck_unless_it_is_a_renewal() {
+    let mut model = Model::overloaded_in_many_ranges(10 * SECOND);
+    let light = write(1, 2, 2_000);
+    model.serve_at_once(Arrival { keeps_or_frees_lock: true, ..light });
+    assert_eq!(model.admitted(write(1, 1, 2_000)), 0);
+    model.serve_at_once(light);
+    assert_eq!(model.admitted(write(1, 1, 2_000)), 100);
+}
+
+#[test]
+fn one_slow_range_refuses_nothing_for_another_even_beside_a_stuck_one() {
     let mut model = Model::new();
-    for pause in [1, 2, 30, 1] {
-        assert!(!model.run(pause, 3_000, 0));
-        assert!(!model.run(1, 3_000, 20_000));
+    model.arrival.timeout = 4 * SECOND;
+    let stuck = model.rule.admit(write(1, 1, 3), model.now).unwrap();
+    assert!(model.run(20, 1_000, 300));
+    model.rule.finish(&stuck, End::TimedOut, model.now, model.now);
+    assert_eq!(model.admitted(Arrival { timeout: SECOND, ..write(1, 1, 2) }), 100);
+}
+
+#[test]
+fn pauses_and_elections_are_no_overload() {
+    for ranges in [1, 64] {
+        let mut model = Model { ranges, ..Model::new() };
+        for pause in [1, 2, 30, 1] {
+            assert!(!model.run(pause, 3_000, 0));
+            assert!(!model.run(1, 3_000, 20_000));
+        }
     }
 }
 
@@ -185,5 +256,6 @@ fn countless_connections_leave_room_for_other_users_ranges_and_locks() {
         rule.finish(ticket, End::Other, SECOND, SECOND);
     }
     assert_eq!(rule.in_flight(), 0);
-    assert!(rule.connections.is_empty() && rule.users.is_empty() && rule.queues.is_empty());
+    assert!(rule.connections.is_empty() && rule.users.is_empty());
+    assert!(rule.queues.0.is_empty() && rule.joint_queues.0.is_empty());
 }
