@@ -106,6 +106,8 @@ pub struct Limits {
     pub memory_bytes: u64,
     /// The maximum number of requests in flight.
     pub requests_in_flight_max: usize,
+    /// The bytes of log entries in flight that the node's busy ranges divide, if their voters are near.
+    pub entry_budget_bytes: usize,
     /// Writes are refused while the free disk space is below this many bytes, or below the store's own needs.
     /// 0 disables the check.
     pub free_space_floor: u64,
@@ -152,6 +154,7 @@ impl Default for Limits {
         Self {
             memory_bytes: 4 << 30,
             requests_in_flight_max: 4096,
+            entry_budget_bytes: 1 << 20,
             free_space_floor: 512 << 20,
             kept_log_percent: 25,
             default_timeout: Duration::from_secs(10),

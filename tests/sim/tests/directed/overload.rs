@@ -1,6 +1,6 @@
 //! Load shedding and its reports.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -36,6 +36,17 @@ fn error(reply: &wire::Reply) -> Option<&wire::Error> {
         Some(wire::reply::Result::Error(error)) => Some(error),
         _ => None,
     }
+}
+
+/// The number of writes in each log entry of one leader, in the order of the entries.
+fn entry_sizes(replies: &[wire::Reply]) -> Result<Vec<usize>> {
+    let mut sizes = BTreeMap::new();
+    for reply in replies {
+        let version = reply.receipt.as_ref().and_then(|receipt| receipt.version.as_ref());
+        let version = version.with_context(|| format!("a write has failed: {reply:?}"))?;
+        *sizes.entry(version.time).or_default() += 1;
+    }
+    Ok(sizes.into_values().collect())
 }
 
 /// The nodes that shed load and their causes, according to n1.
@@ -174,10 +185,7 @@ fn busy_peers_nearby_get_two_entries_in_each_round_trip() {
         make_peers_busy(script).await;
         // The preferred leader. The balancer would take the range from any other during the load.
         script.lead("k", 2).await?;
-        let replies = steady_load(script, 3_000).await?;
-        let commit_time = |reply: wire::Reply| Some(reply.receipt?.version?.time);
-        let entries: Option<BTreeSet<_>> = replies.into_iter().map(commit_time).collect();
-        let entries = entries.context("a write has failed")?.len();
+        let entries = entry_sizes(&steady_load(script, 3_000).await?)?.len();
         // The load has 200 frames, and lasts for 16 round trips.
         ensure!(entries <= 32, "{entries} entries");
         Ok(())
@@ -213,6 +221,46 @@ fn a_watch_of_paused_nodes_fails_as_not_applied() {
         let error = script.strict().watch("").await.err().context("the watch started")?;
         script.on(|cluster| (1..=3).for_each(|node| cluster.resume(node))).await;
         ensure!(!error.may_have_applied(), "{error:?}");
+        Ok(())
+    });
+}
+
+/// Each of them is the first key of a range.
+const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+
+fn with_small_budget(mut layout: Layout) -> Layout {
+    layout.limits.entry_budget_bytes = 128 << 10;
+    layout
+}
+
+/// Sends 1,000 puts at once, to these keys in turn. Returns the sizes of their entries, the smallest first.
+async fn burst(script: &Script, node: u32, keys: &[&'static str]) -> Result<Vec<usize>> {
+    let puts = keys.iter().cycle().map(|key| command(Level::Strict, put(key, "v")));
+    let frame = puts.take(1_000).collect::<Vec<_>>().into();
+    let mut sizes = entry_sizes(&replies(send(script, node, vec![frame]).await?).await?)?;
+    sizes.sort_unstable();
+    Ok(sizes)
+}
+
+#[test]
+fn busy_ranges_divide_the_budget_and_one_range_alone_has_all_of_it() {
+    play(with_small_budget(layout(11, 1)), split_at(&KEYS[1..]), async |script| {
+        script.on(|cluster| cluster.slow_disk(1, SECOND / 50)).await;
+        // Each range has 125 puts, which would otherwise fit into its first three entries.
+        let shared = burst(script, 1, &KEYS).await?;
+        ensure!(shared.len() >= 32 && (8..=32).contains(&shared[shared.len() / 2]), "{shared:?}");
+        let alone = burst(script, 1, &KEYS[..1]).await?;
+        ensure!((100..128).contains(&alone[alone.len() / 2]), "{alone:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_range_with_distant_voters_has_no_budget() {
+    play(with_small_budget(regions(12)), split_at(&[]), async |script| {
+        let [leader, ..] = script.nodes_of("a").await?;
+        let sizes = burst(script, leader, &KEYS[..1]).await?;
+        ensure!(sizes.last() > Some(&128), "{sizes:?}");
         Ok(())
     });
 }
