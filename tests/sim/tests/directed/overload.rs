@@ -225,6 +225,28 @@ fn a_watch_of_paused_nodes_fails_as_not_applied() {
     });
 }
 
+#[test]
+fn a_new_leader_with_distant_voters_does_not_wait_for_its_first_commit() {
+    let far = Duration::from_millis(100);
+    let mut layout = Layout { far: (far, far), ..regions(10) };
+    layout.limits.leaders_kept_awake = 16;
+    let keyspace = wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) };
+    play(layout, keyspace, async move |script| {
+        let [_, follower, _] = script.nodes_of("k").await?;
+        script.lead("k", follower).await?;
+        sleep(4 * far).await;
+        // All of them arrive within one round trip.
+        let frames = stream::iter(0..6).then(move |_| async move {
+            sleep(far / 5).await;
+            puts("k", 1)
+        });
+        let replies = replies(script.host.stream(follower, frames.boxed()).await?).await?;
+        let sizes = entry_sizes(&replies)?;
+        ensure!(sizes == [1; 6], "{sizes:?}");
+        Ok(())
+    });
+}
+
 /// Each of them is the first key of a range.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
