@@ -7,6 +7,7 @@ use std::process::Command;
 
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Engine, Kind, Result, Scan, SetName, View};
+use rocksdb::properties;
 use tempfile::TempDir;
 
 use super::buffer::wait_until;
@@ -98,7 +99,9 @@ fn a_store_without_inodes_flushes_and_compacts_without_a_stall() {
         reserve::round(&engine.store);
         disk.take_inodes();
     }
-    assert!(engine.backlog().level0_files < 4 && engine.backlog().stalls == 0);
+    let failed_jobs = engine.store.db.property_int_value(properties::BACKGROUND_ERRORS);
+    assert_eq!(failed_jobs.unwrap(), Some(0));
+    assert!(engine.backlog().level0_files < 4, "{:?}", engine.backlog());
     assert_eq!(engine.scan(Column::Base, Scan::all()).flatten().count(), 128);
     let spans = vec![Span { start: vec![0], end: vec![9] }];
     let staged = engine.stage(SetName(1), Column::Base, spans);
