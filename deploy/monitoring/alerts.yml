@@ -90,7 +90,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The keyspace {{ $labels.keyspace }} is at {{ $value | humanizePercentage }} of its size limit"
-          description: "Above the limit, it rejects writes that add data. Delete keys, or raise its --max-size."
+          description: "Above the limit, it rejects writes that make it larger. Delete keys, or raise its --max-size."
       - alert: LatitudeKeyspaceFull
         expr: max by (job, keyspace) (latitude_keyspace_size_bytes / latitude_keyspace_max_size_bytes) > 1
         labels: { severity: critical }
