@@ -133,14 +133,26 @@ fn parse(text: &str) -> Option<Counts> {
 pub(crate) struct Buckets(Vec<(f64, u64)>);
 
 impl Buckets {
-    fn parse(text: &str, name: &str) -> Self {
+    /// `labels` selects a series: the text that follows the label `le`.
+    fn parse(text: &str, name: &str, labels: &str) -> Self {
         let bucket = |line: &str| {
             let rest = line.strip_prefix(name)?.strip_prefix("_bucket{le=\"")?;
-            let (bound, count) = rest.split_once("\"} ")?;
+            let (bound, rest) = rest.split_once('"')?;
+            let count = rest.strip_prefix(labels)?.strip_prefix("} ")?;
             let bound = if bound == "+Inf" { f64::INFINITY } else { bound.parse().ok()? };
             Some((bound, count.trim().parse().ok()?))
         };
         Self(text.lines().filter_map(bucket).collect())
+    }
+
+    /// Adds the values of a histogram with the same bounds. Either may be empty.
+    fn add(&mut self, other: Self) {
+        for (at, (bound, count)) in other.0.into_iter().enumerate() {
+            match self.0.get_mut(at) {
+                Some((_, sum)) => *sum += count,
+                None => self.0.push((bound, count)),
+            }
+        }
     }
 
     /// Returns the increase since `before`.
@@ -168,9 +180,24 @@ impl Buckets {
 /// # Errors
 /// If the request fails, or the response lacks this metric.
 pub(crate) async fn folded(address: &str) -> Result<Buckets> {
-    let buckets = Buckets::parse(&metrics(address).await?, "latitude_local_write_folded_seconds");
+    let buckets =
+        Buckets::parse(&metrics(address).await?, "latitude_local_write_folded_seconds", "");
     ensure!(!buckets.0.is_empty(), "the node at {address} does not report the fold delay metric");
     Ok(buckets)
+}
+
+/// Reads the histogram of the time, in seconds, that successful puts and deletes have spent in these nodes.
+///
+/// # Errors
+/// If a request fails.
+pub(crate) async fn successful_writes(addresses: &[String]) -> Result<Buckets> {
+    let mut all = Buckets(Vec::new());
+    for address in addresses {
+        // `latitude_operation_seconds` would include the refused ones.
+        let text = metrics(address).await?;
+        all.add(Buckets::parse(&text, "latitude_request_seconds", ",operation=\"write\""));
+    }
+    Ok(all)
 }
 
 #[cfg(test)]
@@ -181,7 +208,7 @@ mod tests {
     fn quantiles_are_bounds_of_buckets() {
         let text = "# TYPE x histogram\nx_sum 3.1\nx_count 4\nx_bucket{le=\"0.1\"} 1\n\
                     x_bucket{le=\"0.2\"} 3\nx_bucket{le=\"+Inf\"} 4\n";
-        let buckets = Buckets::parse(text, "x");
+        let buckets = Buckets::parse(text, "x", "");
         assert_eq!(buckets.count(), 4);
         assert_eq!([0.25, 0.5, 0.75].map(|share| buckets.quantile(share)), [0.1, 0.2, 0.2]);
         assert!(buckets.quantile(0.99).is_infinite());

@@ -17,7 +17,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use futures::future::try_join_all;
-use latitude_client::Guard;
 use latitude_client::wire::CreateKeyspaceRequest;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
@@ -26,16 +25,18 @@ use self::generator::Generator;
 use self::ledger::{Ledger, Phase};
 use super::NODES;
 use super::connection::KEYSPACE;
+use super::lock_probe::{Holders, LockProbe, LockReport};
 use crate::cluster::{Subject, Wiring};
 use crate::idle::await_stable_leaders;
 use crate::process::Usage;
 use crate::report::{Column, Figures};
 use crate::run::Progress;
-use crate::scrape::totals;
+use crate::scrape::{Buckets, successful_writes, totals};
 
 pub(super) const HELP: &str = "\
 The capacity is the rate of strict puts with 512 in flight. The command then offers half of it, each \
-multiple of --load, and half again. No put waits for an earlier reply. Each client holds a lock with a TTL of 5 s.
+multiple of --load, and half again. No put waits for an earlier reply. Each client holds a lock with a TTL of 5 s, \
+and so do as many idle clients on another thread.
 
   OFFERED       puts per second that were passed to the SDK. The command skips a put at --pending, or if it is \
 250 ms behind
@@ -43,9 +44,13 @@ multiple of --load, and half again. No put waits for an earlier reply. Each clie
 with --node-cpus, and lower their capacity with --ranges
   OK/S          successful replies per second that arrived in the phase
   P50, P99      latency of successful puts, from the time at which they were due
-  NORMAL AFTER  time until two seconds in a row are normal: 95 % of their puts succeed within twice the first P99. \
-A dash in the last row means never
-  ELECTIONS     elections won since the first phase began; LOCKS LOST: likewise
+  IN NODES      the P99 of the time that the successful attempts spent in the nodes, rounded up to their metric's \
+next bucket
+  NORMAL AFTER  time from the overload's last failed put until two seconds in a row are normal: 95 % of their puts \
+succeed within twice the first P99. A dash in the last row means never
+  ELECTIONS     elections won since the first phase began
+  LOCKS LOST    likewise, by the loaded clients; IDLE LOST: by the idle ones
+  RENEWAL       the longest renewal of a loaded client in the phase; IDLE RENEWAL: of an idle one
   FAILED        puts of the phase that failed, by reason
 
 Examples:
@@ -61,14 +66,17 @@ const COLUMNS: &[Column] = &[
     ("OK/S", "/operations_per_second", 0),
     ("P50", "/latency_ms/p50", 1),
     ("P99 ms", "/latency_ms/p99", 1),
+    ("IN NODES ms", "/node_latency_ms/p99", 0),
     ("NORMAL AFTER s", "/normal_after_seconds", 0),
     ("ELECTIONS", "/elections", 0),
     ("LOCKS LOST", "/locks_lost", 0),
+    ("RENEWAL ms", "/longest_renewal_ms", 0),
+    ("IDLE LOST", "/idle_locks_lost", 0),
+    ("IDLE RENEWAL ms", "/idle_longest_renewal_ms", 0),
     ("FAILED", "/errors", 0),
 ];
 
 const LOCKS: &str = "locks";
-const LOCK_TTL: Duration = Duration::from_secs(5);
 /// The share of the capacity that is offered before and after the overload.
 const NORMAL_LOAD: f64 = 0.5;
 
@@ -137,11 +145,13 @@ pub(super) async fn measure(
     progress("measuring the capacity");
     let capacity = generator.capacity(Duration::from_secs(args.seconds)).await?;
 
-    // The loaded clients hold the locks, so that renewals compete with the puts of their own connection.
-    let mut locks = Vec::new();
-    for (number, client) in clients.iter().enumerate() {
-        locks.push(client.keyspace(LOCKS).lock(format!("client{number}"), LOCK_TTL).await?);
-    }
+    // The renewals of a loaded client also compete with the puts of its own connections and thread.
+    let loaded = clients.iter().map(|client| client.keyspace(LOCKS)).collect();
+    let idle = clients.iter().map(|_| subject.creator().keyspace(LOCKS)).collect();
+    let locks = [
+        LockProbe::hold(loaded, "loaded", Holders::Here).await?,
+        LockProbe::hold(idle, "idle", Holders::Apart).await?,
+    ];
     let first = Sample::at(Instant::now(), &subject, &locks).await?;
 
     progress(&format!("offering multiples of {capacity:.0} puts per second"));
@@ -158,16 +168,21 @@ pub(super) async fn measure(
 
     let mut rows =
         vec![json!({ "kind": "overload", "phase": "capacity", "operations_per_second": capacity })];
-    let mut cpu_before = first.own.cpu;
-    for (mut row, sample) in ledger.rows().into_iter().zip(samples) {
+    let mut before = &first;
+    for (mut row, sample) in ledger.rows().into_iter().zip(&samples) {
         row["elections"] =
             json!(sample.elections.zip(first.elections).map(|(now, before)| now - before));
         row["offered_to_capacity"] =
             json!(row["offered_per_second"].as_f64().map(|offered| offered / capacity));
-        row["locks_lost"] = json!(sample.locks_lost);
-        row["client_cpu_seconds"] = json!(sample.own.cpu.saturating_sub(cpu_before).as_secs_f64());
+        row["node_latency_ms"] = json!({ "p99": sample.node_p99_ms(before) });
+        for (prefix, locks) in ["", "idle_"].into_iter().zip(&sample.locks) {
+            row[format!("{prefix}locks_lost")] = json!(locks.lost);
+            row[format!("{prefix}longest_renewal_ms")] = json!(locks.longest_renewal_ms);
+        }
+        row["client_cpu_seconds"] =
+            json!(sample.own.cpu.saturating_sub(before.own.cpu).as_secs_f64());
         row["client_resident_mib"] = json!(sample.own.resident >> 20);
-        cpu_before = sample.own.cpu;
+        before = sample;
         rows.push(row);
     }
     Ok(Figures { columns: COLUMNS, rows })
@@ -216,16 +231,27 @@ fn confine(pid: u32, cpus: &str) -> Result<()> {
 struct Sample {
     /// Since the nodes started. `None` if a node did not answer.
     elections: Option<u64>,
-    locks_lost: usize,
+    /// The durations of the successful writes, likewise.
+    writes: Option<Buckets>,
+    /// Those of the loaded clients, and those of the idle ones.
+    locks: [LockReport; 2],
     own: Usage,
 }
 
 impl Sample {
-    async fn at(time: Instant, subject: &Subject, locks: &[Guard]) -> Result<Self> {
+    async fn at(time: Instant, subject: &Subject, locks: &[LockProbe; 2]) -> Result<Self> {
         sleep_until(time).await;
-        let locks_lost = locks.iter().filter(|lock| !lock.is_held()).count();
+        let locks = locks.each_ref().map(LockProbe::report);
         let own = Usage::own()?;
-        let elections = totals(&subject.addresses, ["latitude_elections_total"]).await;
-        Ok(Self { elections: elections.ok().map(|[won]| won), locks_lost, own })
+        let (elections, writes) = tokio::join!(
+            totals(&subject.addresses, ["latitude_elections_total"]),
+            successful_writes(&subject.addresses),
+        );
+        Ok(Self { elections: elections.ok().map(|[won]| won), writes: writes.ok(), locks, own })
+    }
+
+    fn node_p99_ms(&self, before: &Self) -> Option<f64> {
+        let writes = self.writes.as_ref()?.since(before.writes.as_ref()?);
+        (writes.count() > 0).then(|| writes.quantile(0.99) * 1_000.0)
     }
 }

@@ -57,6 +57,8 @@ struct Outcomes {
     prompt_us_max: Option<u64>,
     /// The prompt puts that were due in each second of the recovery.
     prompt: Vec<u64>,
+    /// The second of the recovery in which the last put of an earlier phase failed. Until then, clients retry those puts.
+    last_failure: usize,
 }
 
 #[derive(Clone)]
@@ -74,6 +76,7 @@ impl Ledger {
             by_phase: vec![tally; phases.len()],
             prompt_us_max: None,
             prompt: vec![0; recovery.duration().as_secs() as usize],
+            last_failure: 0,
         };
         Self { phases, outcomes: Mutex::new(outcomes) }
     }
@@ -85,9 +88,15 @@ impl Ledger {
     /// Records the success of a put, or the reason of its failure.
     pub(super) fn record(&self, due: Instant, ended: Instant, result: Result<(), &'static str>) {
         let phase = self.phase_at(due).expect("a put is due within a phase");
-        let Outcomes { by_phase, prompt_us_max, prompt } = &mut *self.outcomes();
+        let Outcomes { by_phase, prompt_us_max, prompt, last_failure } = &mut *self.outcomes();
+        let recovery = self.phases.last().expect("a plan has phases").schedule.start;
+        let second = |time: Instant| time.saturating_duration_since(recovery).as_secs() as usize;
+        let is_recovery = due >= recovery;
         if let Err(reason) = result {
             *by_phase[phase].errors.entry(reason).or_default() += 1;
+            if !is_recovery {
+                *last_failure = second(ended).max(*last_failure);
+            }
             return;
         }
         let took_us = (ended - due).as_micros() as u64;
@@ -95,10 +104,9 @@ impl Ledger {
         if let Some(arrival) = self.phase_at(ended) {
             by_phase[arrival].successes_arrived += 1;
         }
-        let is_recovery = phase + 1 == self.phases.len();
         let limit = || PROMPT_FACTOR * by_phase[0].took.value_at_quantile(0.99);
         if is_recovery && took_us <= *prompt_us_max.get_or_insert_with(limit) {
-            prompt[(due - self.phases[phase].schedule.start).as_secs() as usize] += 1;
+            prompt[second(due)] += 1;
         }
     }
 
@@ -110,7 +118,8 @@ impl Ledger {
         let recovery = self.phases.len() - 1;
         let needed = NORMAL_SHARE * self.phases[recovery].schedule.per_second;
         let are_normal = |seconds: &[u64]| seconds.iter().all(|prompt| *prompt as f64 >= needed);
-        let normal_after = outcomes.prompt.windows(NORMAL_SECONDS).position(are_normal);
+        let normal_from = outcomes.prompt.windows(NORMAL_SECONDS).position(are_normal);
+        let normal_after = normal_from.map(|second| second.saturating_sub(outcomes.last_failure));
         rows[recovery]["normal_after_seconds"] = json!(normal_after);
         rows
     }
@@ -144,7 +153,7 @@ impl Tally {
 mod tests {
     use super::*;
 
-    /// Plays ten puts a second. Each letter is a second whose puts are prompt, slow, refused, or skipped (`-`).
+    /// Plays ten puts a second. Each letter is a second whose puts are prompt, slow, refused, timed out, or skipped (`-`).
     fn play(phases: [&str; 3]) -> Vec<Json> {
         let start = Instant::now();
         let mut begin = start;
@@ -159,6 +168,7 @@ mod tests {
                 b'p' => ledger.record(due, due + Duration::from_millis(1), Ok(())),
                 b's' => ledger.record(due, due + Duration::from_secs(1), Ok(())),
                 b'r' => ledger.record(due, due, Err("TOO_MANY_REQUESTS")),
+                b't' => ledger.record(due, due + Duration::from_secs(3), Err("DEADLINE_EXCEEDED")),
                 _ => {}
             }
         }
@@ -173,6 +183,14 @@ mod tests {
         assert_eq!(rows[1]["operations_per_second"], 2.5);
         assert_eq!(rows[2]["operations_per_second"], 15.0);
         assert!(rows[1]["latency_ms"]["p99"].as_f64() >= Some(1_000.0));
+    }
+
+    #[test]
+    fn recovery_counts_from_the_last_timeout_of_the_overload() {
+        for (recovery, after) in [("spp", 0), ("sssspp", 2), ("tttpp", 1)] {
+            let rows = play(["p", "t", recovery]);
+            assert_eq!(rows[2]["normal_after_seconds"], after, "{recovery}");
+        }
     }
 
     #[test]
