@@ -43,6 +43,7 @@ use std::sync::Arc;
 
 use latitude_consistency::Token;
 use latitude_directory::REGIONS_LEVEL;
+use latitude_range::SharedRows;
 use latitude_types::{Error, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -58,6 +59,7 @@ use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::host::arrivals::Arrivals;
+use crate::host::turns::Turns;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::streams::Streams;
@@ -82,8 +84,11 @@ pub(crate) struct Kv {
     pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
     delta_signals: Arc<DeltaSignals>,
     watches: Arc<SharedWatches>,
-    /// One permit for each page of a query that may be processed at a time.
-    queries: Arc<Semaphore>,
+    /// The pages of queries, and those of watches that scan collections.
+    queries: Arc<Turns>,
+    /// The other reads of large collections, and the rows that they share.
+    large_reads: Arc<Turns>,
+    shared_rows: Arc<SharedRows>,
     /// One permit for each transaction whose spans may be walked at a time.
     walks: Arc<Semaphore>,
 }
@@ -104,7 +109,9 @@ impl Kv {
             consumers: Arc::default(),
             delta_signals: Arc::default(),
             watches: Arc::default(),
-            queries: query::permits(),
+            queries: Arc::default(),
+            large_reads: Arc::default(),
+            shared_rows: Arc::default(),
             walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }

@@ -6,10 +6,9 @@ use std::time::Duration;
 use latitude_consensus::Summary;
 use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Listing, Op, Origin, OriginState, ValueType, WriteResult};
+use latitude_range::{Listing, Op, Origin, OriginState, ValueRow, ValueType, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_storage::Tier;
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
     Reason, Timestamp, WriteTime,
@@ -18,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Accepted, result_of};
 use crate::host::clock::with_deadline;
+use crate::kv::disk::Pass;
 use crate::kv::read::view::{Target, Unit, View};
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
@@ -234,7 +234,7 @@ impl Serving<'_> {
         }
         let read = || {
             let (key, op, context, id) = (key.clone(), op.clone(), context.to_vec(), *id);
-            self.read_base(move |serving, tier| serving.read_state(tier, &key, &op, &context, &id))
+            self.read_base(move |serving, pass| serving.read_state(pass, &key, &op, &context, &id))
         };
         let found = read().await?;
         match found.needs_streams_up_to {
@@ -246,7 +246,7 @@ impl Serving<'_> {
 
     fn read_state(
         &self,
-        tier: Tier,
+        pass: Pass<'_>,
         key: &Key,
         op: &Op,
         context: &[OperationId],
@@ -263,7 +263,7 @@ impl Serving<'_> {
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
         let has_unfolded_rival = kv.streams.holds_rival(handle.id(), id);
-        let snapshot = self.base(tier);
+        let snapshot = self.base(pass);
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
         if !reader.meta().span.contains(key.as_bytes()) {
@@ -296,10 +296,10 @@ impl Serving<'_> {
         let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
         let relies_on = is_remove.then_some(changed);
         let current_version = match value_type {
-            ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
+            ValueType::Register => seen.as_ref().map(|row| row.version),
             _ => None,
         };
-        let seen = seen.map(|row| row.state()).unwrap_or_default();
+        let seen = seen.map(ValueRow::into_state).unwrap_or_default();
         let is_known = in_base || in_overlay;
         // A fold may hide the known copy from the streams, which then store this list too.
         let no_copy_up_to = if is_known { Timestamp::ZERO } else { held_up_to };

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use latitude_directory::{REGIONS_LEVEL, RETRIES_LEVEL};
 use latitude_probe::InjectedBug;
 use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    Dependencies, Error, Key, NodeId, OperationId, OperationKind, OriginTimestamps, RangeId, Reason,
+    Dependencies, Error, Key, NodeId, OperationId, OperationKind, OriginTimestamps, Outcome,
+    RangeId, Reason,
 };
 use tokio::time::error::Elapsed;
 use tokio::time::timeout_at;
@@ -91,7 +93,7 @@ impl Serving<'_> {
             Ok(_) => self.wait_for_acks(|| handle.group.durable_on(written.at)).await?,
             Err(_) => Vec::new(),
         };
-        self.log_answer(written, durable_on, &must_fold, &deps)
+        self.log_answer(written, durable_on, &must_fold, &deps).await
     }
 
     /// The local writes that must be in the base before the write.
@@ -159,7 +161,7 @@ impl Serving<'_> {
     }
 
     /// Builds the answer to a write that this replica has applied. `must_fold` and `deps` are those of its entry.
-    pub(super) fn log_answer(
+    pub(super) async fn log_answer(
         &self,
         written: Written,
         durable_on: Vec<NodeId>,
@@ -177,7 +179,7 @@ impl Serving<'_> {
         // was overwritten.
         let mut result_deps = reply.deps;
         if reply.duplicate && op.traits().reads_value() {
-            result_deps.join(&self.row_deps(key)?);
+            result_deps.join(&self.row_deps(key).await?);
         }
         let mut receipt = self.receipt();
         receipt.version = version_of(&done);
@@ -250,16 +252,25 @@ impl Serving<'_> {
         })
     }
 
-    /// Returns the current dependencies of the rows that the write has read.
-    pub(crate) fn row_deps(&self, key: &Key) -> Result<Dependencies, Error> {
-        let snapshot = self.kv.host.engine.snapshot();
-        let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
-        let mut deps = reader.meta().gc_deps.clone();
-        let others = self.request.operation.transaction().into_iter().flat_map(|of| of.keys());
-        for key in others.chain([key]) {
-            reader.get(key).map_err(internal)?.iter().for_each(|row| deps.join(&row.deps));
-        }
-        Ok(deps)
+    /// Returns the current dependencies of the rows that an applied write has read. Boxed, because only retries need it.
+    pub(crate) fn row_deps(&self, key: &Key) -> BoxFuture<'_, Result<Dependencies, Error>> {
+        let key = key.clone();
+        let read = self.read_base(move |Serving { kv, handle, request, .. }, pass| {
+            let snapshot = kv.host.engine.snapshot_in(pass.tier);
+            let reader =
+                Reader::new(handle.id(), &*snapshot).map_err(internal)?.decoding(pass.decoder);
+            let mut deps = reader.meta().gc_deps.clone();
+            let others = request.operation.transaction().into_iter().flat_map(|of| of.keys());
+            for key in others.chain([&key]) {
+                reader
+                    .get_shared(key)
+                    .map_err(internal)?
+                    .iter()
+                    .for_each(|row| deps.join(&row.deps));
+            }
+            Ok(deps)
+        });
+        Box::pin(async { read.await.map_err(|error| Error { outcome: Outcome::Unknown, ..error }) })
     }
 }
 
