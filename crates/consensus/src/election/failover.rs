@@ -73,8 +73,9 @@ impl Group {
         let mut request = VoteRequest::<TypeConfig>::new(candidate, last);
         request.leadership_transfer_from = Some(vote);
         if self.raft.vote(request).await.map_err(io::Error::other)?.vote_granted {
-            // Raft ignores this if its vote has changed in the meantime.
-            let request = TransferLeaderRequest::new(candidate, self.replica(), last);
+            // Raft ignores this if its vote has changed in the meantime. It would wait in vain for a log id here,
+            // because the progress that it reports after storing a vote has none.
+            let request = TransferLeaderRequest::new(candidate, self.replica(), None);
             _ = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
         }
         Ok(())
