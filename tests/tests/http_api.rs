@@ -1,6 +1,7 @@
 //! The HTTP API of real nodes. The commands of `docs/guide/http.md` run too, in `guide.rs`.
 
 mod clients;
+mod full;
 mod histories;
 mod large_sets;
 mod long_ids;
