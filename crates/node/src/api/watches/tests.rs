@@ -102,7 +102,7 @@ async fn silent_watches_count_for_the_node_and_make_no_room_for_another_user() {
     let node = Node::new();
     let _of_ada = node.fill_on(&node.dying_connection(0).await, Some("ada"));
     advance(SILENT_AFTER).await;
-    assert_eq!(node.fill(0, Some("bob")).len(), 1_000);
+    assert_eq!(node.fill(1, Some("bob")).len(), 1_000);
     let _others: Vec<_> = (1..20).map(|connection| node.fill(connection, None)).collect();
     assert_eq!(node.watches.count(), 10_000);
     assert!(node.refusal().contains("the node has reached its limit"));
