@@ -14,7 +14,6 @@ use std::time::Duration;
 use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan, Tier};
 use rocksdb::{DB, ErrorKind, properties};
 
-use crate::buffer::Buffer;
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
@@ -88,8 +87,7 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         Arc::clone(&reserve),
     )?;
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
-    let buffer = Buffer::new(options.row_buffer_bytes);
-    let store = Store::new(db, journal, status, directory, buffer, reserve);
+    let store = Store::new(db, journal, status, directory, reserve, options);
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
 }
 

@@ -15,6 +15,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use latitude_storage::Result;
@@ -43,6 +44,8 @@ pub(crate) struct Reserve {
     store: File,
     /// The number of files in a complete reserve.
     size: u64,
+    /// See [`Self::is_needed`].
+    is_needed: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -67,7 +70,13 @@ impl Reserve {
     /// Finds the reserve of the store in a directory. Changes no file.
     pub(crate) fn open(store: &Path, size: u64) -> Result<Self> {
         let handle = File::open(store).map_err(|e| io_error(store, "cannot be opened", &e))?;
-        let reserve = Self { path: store.join(NAME), store: handle, size, state: Mutex::default() };
+        let reserve = Self {
+            path: store.join(NAME),
+            store: handle,
+            size,
+            is_needed: AtomicBool::new(false),
+            state: Mutex::default(),
+        };
         let held = (0..size).take_while(|number| reserve.file(*number).exists()).count();
         reserve.state.lock().held = held as u64;
         Ok(reserve)
@@ -78,9 +87,9 @@ impl Reserve {
         self.size - self.state.lock().held
     }
 
-    /// Whether RocksDB's next flush or compaction may need a loan.
+    /// Whether the last round found so few inodes that a flush may need a loan. Makes no system call.
     pub(crate) fn is_needed(&self) -> bool {
-        self.free() < LOAN_FILES
+        self.is_needed.load(Ordering::Relaxed)
     }
 
     /// Frees inodes for a flush or a compaction, if the disk lacks them. `None`: that job would fail.
@@ -113,14 +122,20 @@ impl Reserve {
     }
 
     /// Leaves inodes free while there is a loan or RocksDB `is_busy`, and refills the reserve with all others.
-    pub(crate) fn adjust(&self, is_busy: bool) {
+    fn adjust(&self, is_busy: impl FnOnce() -> bool) {
         let mut state = self.state.lock();
         state.paused_rounds = state.paused_rounds.saturating_sub(1);
-        let wanted = if is_busy || state.loans > 0 { LOAN_FILES } else { 0 };
+        let has_plenty = || self.free() >= 2 * LOAN_FILES;
+        if state.held == self.size && has_plenty() {
+            return self.is_needed.store(false, Ordering::Relaxed);
+        }
+        // Under the lock, so that no loan can start a job and end in between.
+        let wanted = if state.loans > 0 || is_busy() { LOAN_FILES } else { 0 };
         self.release(&mut state, wanted, self.size / KEPT_DIVISOR, wait_for_other_programs);
         while state.held < self.size && self.free() > wanted && self.create(state.held).is_ok() {
             state.held += 1;
         }
+        self.is_needed.store(!has_plenty(), Ordering::Relaxed);
     }
 
     /// Deletes files until `wanted` inodes are free, or only `kept` files are left.
@@ -180,9 +195,8 @@ pub(crate) fn start(store: Arc<Store>) -> Result<Ticker> {
 
 /// Frees inodes for the flushes and compactions that RocksDB starts or retries by itself, and takes them back later.
 pub(crate) fn round(store: &Store) {
-    let reserve = &store.reserve;
     // The path of a failed store may belong to another one.
-    if (reserve.is_needed() || reserve.missing() > 0) && store.status.check().is_ok() {
-        reserve.adjust(store.is_busy());
+    if store.status.check().is_ok() {
+        store.reserve.adjust(|| store.is_busy());
     }
 }

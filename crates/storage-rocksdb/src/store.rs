@@ -12,7 +12,7 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Error, Kind, Result};
 use parking_lot::Mutex;
-use rocksdb::{DB, ErrorKind, WriteBatch, properties};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, WriteBatch, properties};
 
 use crate::buffer::{BatchRows, Buffer, Generation};
 use crate::database::{self, Conversion, convert};
@@ -20,7 +20,7 @@ use crate::directory::Directory;
 use crate::journal::{Draft, Journal, Pointer, Prepared, Stored};
 use crate::reserve::Reserve;
 use crate::status::Status;
-use crate::{Wait, checkpoint};
+use crate::{Options, Wait, checkpoint};
 
 /// The first and the longest pause between attempts at a stalled write. The pause doubles each time.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(128));
@@ -43,6 +43,7 @@ pub(crate) struct Store {
     pub(crate) status: Arc<Status>,
     pub(crate) buffer: Buffer,
     pub(crate) reserve: Arc<Reserve>,
+    options: Options,
     /// The write lock, which gives the batches their order.
     order: Mutex<()>,
     /// Held for each write to RocksDB, also while it is stalled. Lock it before `order`.
@@ -66,15 +67,16 @@ impl Store {
         journal: Arc<Journal>,
         status: Arc<Status>,
         directory: Directory,
-        buffer: Buffer,
         reserve: Arc<Reserve>,
+        options: &Options,
     ) -> Self {
         Self {
             db,
             journal,
             status,
-            buffer,
+            buffer: Buffer::new(options.row_buffer_bytes),
             reserve,
+            options: options.clone(),
             order: Mutex::new(()),
             turn: Mutex::new(()),
             is_full: AtomicBool::new(false),
@@ -200,6 +202,22 @@ impl Store {
         self.journal.sync(sequence).map(|()| sequence)
     }
 
+    /// Whether the disk is short of inodes, and a memtable is so large that the next write may start a flush.
+    pub(crate) fn may_flush_without_inodes(&self) -> bool {
+        self.reserve.is_needed() && self.has_half_full_memtable()
+    }
+
+    fn has_half_full_memtable(&self) -> bool {
+        let db = &self.db;
+        // The checkpoint's family has the options of `Node`.
+        let checkpoints = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).map(|it| (it, Column::Node));
+        let columns = Column::ALL.into_iter().map(|column| (database::family(db, column), column));
+        columns.chain(checkpoints).any(|(family, column)| {
+            let bytes = db.property_int_value_cf(family, properties::CUR_SIZE_ACTIVE_MEM_TABLE);
+            bytes.ok().flatten() > Some(self.options.memtable_bytes(column) as u64 / 2)
+        })
+    }
+
     /// Whether RocksDB runs a flush or a compaction, or has one to start or to retry.
     pub(crate) fn is_busy(&self) -> bool {
         let jobs = [
@@ -274,6 +292,8 @@ impl Store {
     /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write
     /// forever.
     fn insert(&self, writes: WriteBatch) -> Result<(), rocksdb::Error> {
+        // If this write starts a flush, the store is busy when the loan ends, so the inodes stay free.
+        let _loan = self.may_flush_without_inodes().then(|| self.reserve.lend());
         self.db.write_opt(writes, &database::without_waiting())?;
         self.is_full.store(false, Ordering::Relaxed);
         Ok(())

@@ -87,9 +87,16 @@ fn a_store_without_inodes_flushes_and_compacts_without_a_stall() {
     let mut engine = disk.open().unwrap();
     let mut collector = engine.take_collector();
     disk.take_inodes();
+    reserve::round(&engine.store);
     for key in 0..128 {
         write_row(&engine, key, 64 << 10);
-        collector.round().unwrap();
+        if key < 48 {
+            // A burst fills memtables between two rounds of the collector.
+            engine.store.drain().unwrap();
+        } else {
+            collector.round().unwrap();
+            assert!(!engine.store.may_flush_without_inodes());
+        }
         wait_until("RocksDB has no work", || {
             reserve::round(&engine.store);
             !engine.store.is_busy()
