@@ -93,6 +93,8 @@ pub(crate) struct PeerState {
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.
     pub(crate) is_disconnected: bool,
+    /// The time of its last reply to a ping.
+    last_pong: Option<Instant>,
     /// The time of its last request.
     last_request: Option<Instant>,
     /// The number of pings that it has answered since then.
@@ -145,6 +147,7 @@ impl PeerState {
 
     fn observe_ping(&mut self, sent: Instant, received: Instant) {
         let round_trip = received - sent;
+        self.last_pong = Some(received);
         match self.tunnel {
             None => self.direct_distance.observe(round_trip),
             Some(TunnelTiming::Opening) => {

@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 pub(crate) struct Transactions {
     /// The attempts that it coordinates.
     running: Counts,
-    /// The steps that it sends to a node that does not reply, or for which it finds no leader.
+    /// The steps that it sends to a node that answers no pings, or for which it finds no leader.
     stalled: Counts,
     /// The holders of locks whose coordinators it has just asked.
     checked: Mutex<BTreeSet<OperationId>>,

@@ -117,10 +117,11 @@ impl Peers {
         reports.collect()
     }
 
-    /// Whether the current path to a peer delivers replies. Unlike a suspicion, this ignores the peer's requests.
-    pub(crate) fn replies(&self, peer: NodeId) -> bool {
+    /// Whether the current path to a peer works in both directions. Its requests do not show that, and neither do its
+    /// other replies: it answers the pulls in flight for seconds after a cut of the way there.
+    pub(crate) fn answers_pings(&self, peer: NodeId) -> bool {
         let state = self.state(peer);
-        state.last_reply.is_some_and(|reply| reply.elapsed() <= state.silence_limit())
+        state.last_pong.is_some_and(|pong| pong.elapsed() <= state.silence_limit())
     }
 
     /// The address at which a node currently answers pings or probes on the direct path.

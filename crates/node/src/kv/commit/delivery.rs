@@ -153,7 +153,7 @@ async fn attempt(
     let lost = async {
         while kv.cluster.is_reachable(first_hop) && !has_new_leader() {
             // A node whose own requests still arrive stays reachable for much longer.
-            let is_silent = !kv.cluster.peers.replies(first_hop);
+            let is_silent = !kv.cluster.peers.answers_pings(first_hop);
             let _stalled = is_silent.then(|| kv.transactions.stalled.add(call.header.id));
             sleep(CHECK_EVERY).await;
         }
