@@ -145,7 +145,7 @@ fn an_isolated_node_uses_the_last_known_size_and_its_writes_are_folded() {
         script.on(|cluster| cluster.isolate(3)).await;
         sleep(8 * SECOND).await;
         let sent = script.host.now();
-        ensure_refused(&script.send(3, Level::Causal, put("k", "v")).await, Reason::ValueTooLarge)?;
+        ensure_refused(&script.send(3, Level::Causal, put("l", "v")).await, Reason::ValueTooLarge)?;
         ensure!(script.host.now() - sent < SECOND / 5, "the write has waited");
         Ok(())
     });

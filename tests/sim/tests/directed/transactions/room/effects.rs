@@ -94,7 +94,9 @@ fn concurrent_writes_never_spend_the_same_freed_bytes() {
         for key in ["a00", "a01", "a02", "x00", "x01", "x02"] {
             script.strict().put(key, vec![0; 197]).await?;
         }
-        ensure_size(script, 1200).await?;
+        // Ranges are counted at different times, so a sum may miss a key that has moved. This one stays.
+        script.strict().put("zzz", vec![0; 997]).await?;
+        ensure_size(script, 2200).await?;
         let mut moves = 0;
         for round in 0..24 {
             let from = keys(script).await?.swap_remove(round % 6);
@@ -114,7 +116,7 @@ fn concurrent_writes_never_spend_the_same_freed_bytes() {
             sleep(SECOND / 10).await;
             until_settled(script).await?;
             let after = keys(script).await?;
-            ensure!(after.len() == 6, "round {round} has left {after:?}");
+            ensure!(after.len() == 7, "round {round} has left {after:?}");
             moves += usize::from(!after.contains(&from));
         }
         ensure!(moves >= 18, "only {moves} rounds have moved their key");
