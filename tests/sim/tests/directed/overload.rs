@@ -121,6 +121,27 @@ fn in_a_full_stream_a_renewal_goes_first_and_an_expired_write_is_dropped() {
     });
 }
 
+/// A node that sheds load refuses most commands at once, as it does these invalid ones.
+#[test]
+fn a_renewal_does_not_wait_behind_many_small_frames_of_refused_commands() {
+    play(regions(13), split_at(&[]), async |script| {
+        script.lead("k", 1).await?;
+        let refused = wire::Command { operation: None, ..command(Level::Strict, get("k")) };
+        // It is invalid, so its reply shows when it started.
+        let renew = Operation::RenewLock(wire::RenewLock::default());
+        let renewal = wire::Command { tag: 2, ..command(Level::Strict, renew) };
+        let frames =
+            [vec![puts("k", 8)], vec![vec![refused].into(); 200], vec![vec![renewal].into()]];
+        let frames: Vec<_> = send(script, 1, frames.concat()).await?.try_collect().await?;
+        // While the puts are in flight, each small frame of replies waits for a round of the node's scheduler.
+        let has_renewal =
+            |frame: &wire::ReplyFrame| frame.replies.iter().any(|reply| reply.tag == 2);
+        let frames_before = frames.iter().position(has_renewal).context("no reply")?;
+        ensure!(frames_before < 10, "the renewal waited for {frames_before} frames");
+        Ok(())
+    });
+}
+
 /// Sends 100 writes a second to n1, for 10 s.
 async fn steady_load(script: &Script, timeout_ms: u32) -> Result<Vec<wire::Reply>> {
     let frames = stream::iter(0..200).then(move |_| async move {

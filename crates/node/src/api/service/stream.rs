@@ -36,6 +36,8 @@ use crate::host::tasks::spawn_detached;
 const TASK_COMMANDS: usize = 32;
 /// The number of reply frames that are buffered for the connection.
 const FRAMES_AHEAD: usize = 2;
+/// The most frames that are read before their commands start. Empty ones would not fill [`Waiting`].
+const FRAMES_AT_ONCE: u64 = 1024;
 
 /// A frame of replies, with the reservation of each.
 type HeldFrame = (v1::ReplyFrame, Vec<Held>);
@@ -232,28 +234,40 @@ async fn serve(
                 ready_held.push(held);
             }
             () = progress.due(has_commands), if may_report => is_report_due = true,
-            frame = incoming.next(), if may_read => match frame {
-                Some(Ok(frame)) if frame.commands.len() > COMMANDS_MAX => {
-                    drop(frames.send(Err(too_many_commands("frame"))).await);
-                    return;
-                }
-                Some(Ok(mut frame)) => {
-                    frames_read += 1;
-                    reports_progress |= frame.report_progress;
-                    is_report_due |= frame.report_progress;
-                    in_flight.assign_slots(&mut frame.commands, unsent);
-                    waiting.push_frame(frame.commands);
-                }
-                Some(Err(broken)) => {
-                    if let Some(status) = malformed(&broken) {
-                        // The start of the next command is unknown, so end the stream with the error.
-                        drop(frames.send(Err(status)).await);
-                        return;
+            first = incoming.next(), if may_read => {
+                // Reads all frames that have arrived. Otherwise each refusal would cause the yield above, so a node
+                // that sheds load would read one frame in each round of its scheduler. The other frames would wait in
+                // the connection, where their timeouts do not run and no renewal can pass them.
+                let mut next = Some(first);
+                let frames_read_max = frames_read + FRAMES_AT_ONCE;
+                while let Some(frame) = next {
+                    match frame {
+                        Some(Ok(frame)) if frame.commands.len() > COMMANDS_MAX => {
+                            drop(frames.send(Err(too_many_commands("frame"))).await);
+                            return;
+                        }
+                        Some(Ok(mut frame)) => {
+                            frames_read += 1;
+                            reports_progress |= frame.report_progress;
+                            is_report_due |= frame.report_progress;
+                            in_flight.assign_slots(&mut frame.commands, unsent);
+                            waiting.push_frame(frame.commands);
+                        }
+                        Some(Err(broken)) => {
+                            if let Some(status) = malformed(&broken) {
+                                // The start of the next command is unknown, so end the stream with the error.
+                                drop(frames.send(Err(status)).await);
+                                return;
+                            }
+                            open = false;
+                        }
+                        None => open = false,
                     }
-                    open = false;
+                    let has_room = waiting.has_room(in_flight.len() + ready.len());
+                    let reads_on = open && has_room && !is_report_due && frames_read < frames_read_max;
+                    next = reads_on.then(|| incoming.next().now_or_never()).flatten();
                 }
-                None => open = false,
-            },
+            }
             () = unsent.freed(), if !waiting.is_empty() => {}
             () = frames.closed(), if !waiting.is_empty() => return,
             else => return,
