@@ -3,8 +3,8 @@
 //! Writes go in the order of their first arrivals. Some SDKs give an attempt only one second. A retry has the
 //! same id, so it keeps its place, and a write that never returns has used none of the limit.
 //!
-//! A keyspace without waiting writes has not caused the queue, so its small writes pass at once. They count toward
-//! the limit, and get at most half of it, so the queue keeps moving.
+//! A keyspace is *busy* if it has waiting writes, or was the last to use the credit. Small writes of other keyspaces
+//! pass at once. They count toward the limit, and get at most half of it, so the queue keeps moving.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub(super) struct Queue<T> {
     bytes: u64,
     /// The number of `writes` in each keyspace that has any.
     by_keyspace: BTreeMap<KeyspaceId, usize>,
+    /// The keyspace of the last write that passed in order.
+    last: Option<KeyspaceId>,
     /// The bytes that may overtake the queue now.
     overtaking: u64,
 }
@@ -49,6 +51,7 @@ impl<T> Queue<T> {
             writes: BTreeMap::new(),
             bytes: 0,
             by_keyspace: BTreeMap::new(),
+            last: None,
             overtaking: OVERTAKING_BYTES_MAX,
         }
     }
@@ -63,11 +66,13 @@ impl<T> Queue<T> {
 
     /// Admits a write if it need not wait.
     pub(super) fn try_pass(&mut self, keyspace: KeyspaceId, bytes: u64) -> bool {
-        if self.credit <= 0 || !self.writes.is_empty() {
-            if bytes > self.overtaking || self.by_keyspace.contains_key(&keyspace) {
-                return false;
-            }
+        let is_busy = self.last == Some(keyspace) || self.by_keyspace.contains_key(&keyspace);
+        if self.credit > 0 && self.writes.is_empty() {
+            self.last = Some(keyspace);
+        } else if !is_busy && bytes <= self.overtaking {
             self.overtaking -= bytes;
+        } else {
+            return false;
         }
         self.credit -= bytes as i64;
         true
@@ -97,6 +102,7 @@ impl<T> Queue<T> {
             && let Some((&place, &(bytes, _))) = self.writes.first_key_value()
         {
             self.credit -= bytes as i64;
+            self.last = Some(place.keyspace);
             self.remove(place);
         }
         self.credit = self.credit.min(bytes_in(BURST, self.limit));
@@ -136,15 +142,14 @@ mod tests {
 
         queue.release(Duration::from_secs(60));
         assert!(queue.try_pass(OTHER, 1 << 20), "a large write overdraws the credit");
-        assert!(queue.try_pass(BUSY, 1), "a keyspace counts as busy only while its writes wait");
+        assert!(queue.try_pass(BUSY, 1) && !queue.try_pass(OTHER, 1), "the roles have changed");
     }
 
     #[test]
     fn a_retry_keeps_its_place_and_an_abandoned_write_costs_nothing() {
         let mut queue = Queue::new(1_000);
         queue.release(Duration::from_secs(60));
-        assert!(queue.try_pass(BUSY, 100));
-        assert!(!queue.try_pass(BUSY, OVERTAKING_BYTES_MAX + 1), "only a burst is saved");
+        assert!(queue.try_pass(BUSY, 100) && !queue.try_pass(BUSY, 1), "only a burst is saved");
         (1..=6).for_each(|write| queue.push(place(write, write), 1_000, write));
         assert!(queue.is_too_long());
         queue.remove(place(1, 1));
