@@ -45,7 +45,7 @@ for up to 5 s after it.
   DELAY         the most that a light request took longer than the idle median of its kind
   FAILED        light requests that failed; FLOOD FAILED: those of the flood, by reason
   PROMISE       kept: DELAY is at most 500 ms, no light request failed, no lock was lost, and no election occurred. \
-Otherwise broken. It is untested if no operation of the flood succeeded, or CORES is below twice IDLE
+Otherwise broken. It is untested if no operation of the flood succeeded, or CORES is below IDLE + 0.25
 
 With --output json, each row also has the longest renewal of a lock, and the slowest light request with its stages.
 

@@ -136,21 +136,21 @@ impl Flood {
         Ok(())
     }
 
-    /// Floods the cluster for `window`, and returns the flood's own figures. Its clients then vanish, with their
-    /// requests still in flight.
-    pub(super) async fn run(
+    /// Prepares the values at once. The future floods the cluster for `window`, and returns the flood's own figures.
+    /// Its clients then vanish, with their requests still in flight.
+    pub(super) fn run(
         self,
         subject: &Subject,
         sizes: Sizes,
         window: Duration,
-    ) -> Result<Json> {
+    ) -> impl Future<Output = Result<Json>> {
+        let pool = Values::new(POOL_LEN).next(&mut SmallRng::seed_from_u64(0));
         let builder = subject.client().seeds(&subject.addresses);
         let (addresses, regions) = (subject.addresses.clone(), subject.regions.clone());
         on_own_thread(async move || {
             // A client belongs to the runtime that first uses it.
             let connect = |region| builder.clone().region(region).build().without_session();
             let keyspace = connect(&regions[0]).keyspace(KEYSPACE);
-            let pool = Values::new(POOL_LEN).next(&mut SmallRng::seed_from_u64(0));
             let workers = Workers { flood: self, sizes, keyspace, pool };
             if self != Self::Watchers {
                 return Ok(workers.run(window).await);
@@ -163,7 +163,6 @@ impl Flood {
             row["watches_at_nodes"] = json!(open);
             Ok(row)
         })
-        .await
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// A light request may take this much longer than on the idle cluster.
 const DELAY_MAX: Duration = Duration::from_millis(500);
-/// A flood tests the promise only if it multiplies the nodes' CPU usage by this factor.
-const LOAD_FACTOR_MIN: f64 = 2.0;
+/// A flood tests the promise only if it adds this many cores to the nodes' CPU usage.
+const ADDED_CORES_MIN: f64 = 0.25;
 
 /// The figures of one flood that decide the verdict.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ impl Evidence {
     pub(super) fn verdict(&self) -> &'static str {
         let was_hurt =
             self.delay > DELAY_MAX || self.failed > 0 || self.locks_lost > 0 || self.elections > 0;
-        let was_loaded = self.flood_succeeded && self.cores >= LOAD_FACTOR_MIN * self.idle_cores;
+        let was_loaded = self.flood_succeeded && self.cores >= self.idle_cores + ADDED_CORES_MIN;
         match (was_hurt, was_loaded) {
             (true, _) => "broken",
             (false, true) => "kept",
