@@ -42,8 +42,8 @@ struct State {
     cuts: BTreeMap<Direction, u32>,
     /// The directions in which no connection can be opened.
     firewalls: BTreeSet<Direction>,
-    /// The directions in which new connections are reset.
-    refusals: BTreeSet<Direction>,
+    /// The directions in which new connections are reset, and the time until the reset arrives.
+    refusals: BTreeMap<Direction, Duration>,
     /// The links that drop large packets, by their ends in order.
     small_packets_only: BTreeSet<Direction>,
     /// The number of holds of each link, by its ends in order.
@@ -108,12 +108,12 @@ impl Links {
         self.lock().firewalls.contains(&(Arc::clone(from), to.into()))
     }
 
-    pub(crate) fn add_refusal(&self, from: &Host, to: &Host) {
-        self.lock().refusals.insert((Arc::clone(from), Arc::clone(to)));
+    pub(crate) fn add_refusal(&self, from: &Host, to: &Host, after: Duration) {
+        self.lock().refusals.insert((Arc::clone(from), Arc::clone(to)), after);
     }
 
-    pub(crate) fn refuses(&self, from: &Host, to: &str) -> bool {
-        self.lock().refusals.contains(&(Arc::clone(from), to.into()))
+    pub(crate) fn refuses_after(&self, from: &Host, to: &str) -> Option<Duration> {
+        self.lock().refusals.get(&(Arc::clone(from), to.into())).copied()
     }
 
     pub(crate) fn drop_large_packets(&self, a: &Host, b: &Host) {

@@ -63,12 +63,13 @@ impl SimNet {
         while self.links.has_firewall(&self.host, name) {
             tokio::time::sleep(DIAL_RETRY_INTERVAL).await;
         }
+        if let Some(round_trip) = self.links.refuses_after(&self.host, name) {
+            tokio::time::sleep(round_trip).await;
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
         loop {
             self.trace.record(Kind::Dialled, &self.host, &peer, b"");
             match TcpStream::connect(address.clone()).await {
-                _ if self.links.refuses(&self.host, name) => {
-                    return Err(io::ErrorKind::ConnectionReset.into());
-                }
                 Ok(stream) => {
                     let port = stream.local_addr()?.port();
                     let wire = (Arc::clone(&self.host), port);

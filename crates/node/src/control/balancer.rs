@@ -292,7 +292,7 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
 }
 
 /// The best target for a leadership transfer among the voters that pass `is_allowed`. The longest log wins a tie,
-/// and then the preferred voter, from which the range need not move again.
+/// and then the first voter in the range's record, as in an election.
 fn transfer_target(
     control: &Control,
     handle: &Replica,

@@ -169,11 +169,12 @@ impl Cluster {
         self.links.add_firewall(&from, &to);
     }
 
-    /// Resets the new connections from one node to another, as a proxy does that cannot reach its target.
-    pub fn refuse_connections(&mut self, from: u32, to: u32) {
+    /// Resets the new connections from one node to another, as a proxy does that cannot reach its target. Without
+    /// this, a connection to a killed node hangs.
+    pub fn refuse_connections(&mut self, from: u32, to: u32, round_trip: Duration) {
         let (from, to) = (self.host(from), self.host(to));
         self.fault("refuse", json!({ "from": &*from, "to": &*to }));
-        self.links.add_refusal(&from, &to);
+        self.links.add_refusal(&from, &to, round_trip);
     }
 
     /// Lets all nodes connect again.

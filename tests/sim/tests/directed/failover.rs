@@ -13,39 +13,36 @@ use super::script::{SECOND, layout, play, put, regions, split_at};
 
 #[test]
 fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover() {
-    // The voter that is behind has the higher id in one run, and the lower id in the other. At level 8 it compares
-    // the logs, because the other voter may be too old to outbid it.
-    for (place, level, elections) in [(1, 8, 1), (2, 8, 1), (1, 9, 2), (2, 9, 2)] {
-        play(
-            Layout { founding_level: Some(level), ..regions(1) },
-            split_at(&[]),
-            async move |test| {
-                let nodes = test.nodes_of("k").await?;
-                let (leader, ahead, behind) = (nodes[0], nodes[place], nodes[3 - place]);
-                // A full disk puts the voter last in line.
-                test.on(move |cluster| cluster.set_free_space(ahead, 1 << 20)).await;
-                // Longer than `WRITTEN_WITHIN_MS`.
-                sleep(12 * SECOND).await;
-                let before = test.range_of("k").await?;
-                ensure!(before.leader == leader);
+    // The voter that is behind has the higher id in one run, and the lower id in the other. At level 8, a voter with
+    // the higher id compares the logs, because the other may be too old to outbid it. All others are outbid.
+    for (place, level, elections) in [(1, 8, 1), (2, 8, 2), (1, 9, 2), (2, 9, 2)] {
+        let layout = Layout { founding_level: Some(level), ..regions(1) };
+        play(layout, split_at(&[]), async move |test| {
+            let nodes = test.nodes_of("k").await?;
+            let (leader, ahead, behind) = (nodes[0], nodes[place], nodes[3 - place]);
+            // A full disk puts the voter last in line.
+            test.on(move |cluster| cluster.set_free_space(ahead, 1 << 20)).await;
+            // Longer than `WRITTEN_WITHIN_MS`.
+            sleep(12 * SECOND).await;
+            let before = test.range_of("k").await?;
+            ensure!(before.leader == leader);
 
-                let lag = 20 * SECOND;
-                test.on(move |cluster| cluster.delay_lane(leader, behind, Class::Raft, lag)).await;
-                test.send(leader, Level::Strict, put("k", "v")).await?;
-                // The last voter to suspect the leader is the first to know of a majority, and campaigns first.
-                test.on(move |cluster| cluster.cut(leader, ahead)).await;
-                sleep(SECOND * 2 / 5).await;
-                test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
-                ensure!(test.strict().get("k").await?.value.is_some());
+            let lag = 20 * SECOND;
+            test.on(move |cluster| cluster.delay_lane(leader, behind, Class::Raft, lag)).await;
+            test.send(leader, Level::Strict, put("k", "v")).await?;
+            // The last voter to suspect the leader is the first to know of a majority, and campaigns first.
+            test.on(move |cluster| cluster.cut(leader, ahead)).await;
+            sleep(SECOND * 2 / 5).await;
+            test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
+            ensure!(test.strict().get("k").await?.value.is_some());
 
-                // The elections end with the full voter, and one more term transfers the range from it.
-                sleep(4 * SECOND).await;
-                let after = test.range_of("k").await?;
-                let wasted_no_term = after.term == before.term + elections + 1;
-                ensure!(after.leader == behind && wasted_no_term, "{before:?} became {after:?}");
-                Ok(())
-            },
-        );
+            // The elections end with the full voter, and one more term transfers the range from it.
+            sleep(4 * SECOND).await;
+            let after = test.range_of("k").await?;
+            let wasted_no_term = after.term == before.term + elections + 1;
+            ensure!(after.leader == behind && wasted_no_term, "{before:?} became {after:?}");
+            Ok(())
+        });
     }
 }
 

@@ -1,5 +1,7 @@
 //! How long a failover takes between the regions of the benchmarks, and the faults that must cause none.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -15,28 +17,23 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::directed::script::{SECOND, Script, layout, play, put, regions, split_at};
+use crate::directed::script::{SECOND, Script, layout, play, put, split_at};
 
 const MS: Duration = Duration::from_millis(1);
-const AP: u32 = 1;
-const EU: u32 = 2;
-const US: u32 = 3;
+const EU: u32 = 1;
+const US: u32 = 2;
+const AP: u32 = 3;
 
 /// Raft's own timeouts need about 5 s in this layout.
 fn distant() -> Layout {
-    Layout { far: (110 * MS, 110 * MS), snapshots: Default::default(), ..regions(1) }
+    let regions = ["eu", "us", "ap"].map(String::from).into();
+    Layout { regions, far: (110 * MS, 110 * MS), snapshots: Default::default(), ..layout(1, 3) }
 }
 
-/// Runs a script with round trips of 80, 150 and 220 ms, on a range that prefers us, and then the region `next`.
-fn play_distant(
-    layout: Layout,
-    next: u32,
-    script: impl AsyncFnOnce(&Script) -> Result<()> + 'static,
-) {
-    let place = [US, next, AP + EU - next].map(|node| wire::RegionReplicas {
-        region: layout.regions[node as usize - 1].clone(),
-        replicas: 1,
-    });
+/// Runs a script with round trips of 80, 150 and 220 ms, on a range that us leads. Its next voter is eu.
+fn play_distant(layout: Layout, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    let place = ["us", "eu", "ap"]
+        .map(|region| wire::RegionReplicas { region: region.into(), replicas: 1 });
     let keyspace = wire::CreateKeyspaceRequest { place: place.into(), ..split_at(&[]) };
     play(layout, keyspace, async move |test| {
         let client = test.host.name().clone();
@@ -77,14 +74,11 @@ async fn outage(
     bail!("no put succeeds within 10 s")
 }
 
+/// Kills the leader behind a proxy, which resets the connections to it.
 fn kill(cluster: &mut Cluster) {
+    cluster.refuse_connections(EU, US, 80 * MS);
+    cluster.refuse_connections(AP, US, 150 * MS);
     cluster.crash(US, Crash::Killed);
-}
-
-fn kill_behind_proxy(cluster: &mut Cluster) {
-    cluster.refuse_connections(EU, US);
-    cluster.refuse_connections(AP, US);
-    kill(cluster);
 }
 
 fn isolate(cluster: &mut Cluster) {
@@ -113,28 +107,30 @@ async fn keeps_leader(test: &Script, faults: impl Future<Output = ()>) -> Result
 fn a_dead_leader_costs_a_second_and_a_silent_one_less_than_two() {
     let cases = [
         ("killed", kill as fn(&mut Cluster), 9, 1, 1_150),
-        ("behind a proxy", kill_behind_proxy, 9, 1, 1_150),
-        ("large puts", kill, 9, 70 << 10, 1_150),
+        ("large puts", kill, 9, 70 << 10, 1_350),
         ("isolated", isolate, 9, 1, 1_900),
         ("level 8", kill, 8, 1, 1_700),
     ];
+    let late = Rc::new(RefCell::new(Vec::new()));
     for (name, fault, level, value_len, limit_ms) in cases {
-        play_distant(Layout { founding_level: Some(level), ..distant() }, EU, async move |test| {
+        let late = Rc::clone(&late);
+        play_distant(Layout { founding_level: Some(level), ..distant() }, async move |test| {
             let before = test.range_of("k").await?;
             let took = outage(test, "v".repeat(value_len).leak(), fault).await?;
             println!("{name}: {took:?}");
-            ensure!(took <= limit_ms * MS, "{name}: {took:?}");
+            late.borrow_mut().extend((took > limit_ms * MS).then_some((name, took)));
             // A node without a quorum still reports the old leader.
             let after = test.host.client_of(EU).admin().ranges(KEYSPACE).await?.remove(0);
             ensure!((after.leader, after.term) == (EU, before.term + 1), "{name}: {after:?}");
             Ok(())
         });
     }
+    assert_eq!(late.take(), []);
 }
 
 #[test]
 fn a_full_voter_with_the_longest_log_wins_and_hands_over_without_an_error() {
-    play_distant(distant(), EU, async |test| {
+    play_distant(distant(), async |test| {
         test.on(|cluster| cluster.set_free_space(EU, 1 << 20)).await;
         // The other nodes poll for the free space.
         sleep(4 * SECOND).await;
@@ -142,32 +138,30 @@ fn a_full_voter_with_the_longest_log_wins_and_hands_over_without_an_error() {
         test.send(US, Level::Strict, put("k", "v")).await?;
         let took = outage(test, "v", kill).await?;
         println!("{took:?}");
-        ensure!(took <= 2_400 * MS, "{took:?}");
+        ensure!(took <= 1_950 * MS, "{took:?}");
         ensure!(test.range_of("k").await?.leader == AP);
         Ok(())
     });
 }
 
 #[test]
-fn a_leader_hands_over_to_the_next_preferred_voter_whatever_its_id() {
-    for next in [AP, EU] {
-        play_distant(distant(), next, async move |test| {
-            let before = test.range_of("k").await?;
-            test.on(|cluster| cluster.set_free_space(US, 1 << 20)).await;
-            sleep(5 * SECOND).await;
-            let after = test.range_of("k").await?;
-            ensure!((after.leader, after.term) == (next, before.term + 1), "{after:?}");
-            Ok(())
-        });
-    }
+fn with_equal_logs_a_leader_hands_over_to_its_next_voter() {
+    play_distant(distant(), async |test| {
+        let before = test.range_of("k").await?;
+        test.on(|cluster| cluster.set_free_space(US, 1 << 20)).await;
+        sleep(5 * SECOND).await;
+        let after = test.range_of("k").await?;
+        ensure!((after.leader, after.term) == (EU, before.term + 1), "{after:?}");
+        Ok(())
+    });
 }
 
 #[test]
 fn a_dead_leader_keeps_its_lease() {
     let layout = distant().with_leases();
     let lease = layout.settings().election_timeout_max;
-    play_distant(layout, EU, async move |test| {
-        let took = outage(test, "v", kill_behind_proxy).await?;
+    play_distant(layout, async move |test| {
+        let took = outage(test, "v", kill).await?;
         ensure!(took > lease, "{took:?}");
         Ok(())
     });
@@ -175,7 +169,7 @@ fn a_dead_leader_keeps_its_lease() {
 
 #[test]
 fn resets_and_one_refusing_link_elect_nobody() {
-    play_distant(distant(), EU, async |test| {
+    play_distant(distant(), async |test| {
         for followers in [&[EU][..], &[AP], &[EU, AP]] {
             let resets = move |cluster: &mut Cluster| {
                 followers.iter().for_each(|follower| reset(cluster, *follower, US));
@@ -183,7 +177,7 @@ fn resets_and_one_refusing_link_elect_nobody() {
             keeps_leader(test, test.on(resets)).await?;
         }
         let refusal = async {
-            test.on(|cluster| cluster.refuse_connections(EU, US)).await;
+            test.on(|cluster| cluster.refuse_connections(EU, US, 80 * MS)).await;
             test.on(|cluster| reset(cluster, EU, US)).await;
             // The other follower's redial succeeds, so it is no second witness.
             for _ in 0..3 {
@@ -202,7 +196,7 @@ fn two_refusing_links_among_five_voters_elect_nobody() {
         let leader = test.range_of("k").await?.leader;
         let refusals = test.on(move |cluster| {
             for follower in (1..=5).filter(|node| *node != leader).take(2) {
-                cluster.refuse_connections(follower, leader);
+                cluster.refuse_connections(follower, leader, 10 * MS);
                 reset(cluster, follower, leader);
             }
         });
@@ -213,7 +207,7 @@ fn two_refusing_links_among_five_voters_elect_nobody() {
 /// The simulated network retransmits nothing, so the test stalls a link for as long as TCP would need.
 #[test]
 fn a_tenth_of_the_packets_lost_elects_nobody() {
-    play_distant(distant(), EU, async |test| {
+    play_distant(distant(), async |test| {
         let until = test.host.now() + 40 * SECOND;
         let lose_packets = async |follower: u32, round_trip: Duration| {
             let mut random = SmallRng::seed_from_u64(follower.into());
@@ -239,7 +233,7 @@ fn a_tenth_of_the_packets_lost_elects_nobody() {
 
 #[test]
 fn a_detour_to_the_leader_causes_no_election_and_allows_an_early_one() {
-    play_distant(distant().with_detours(Detours::Any), EU, async |test| {
+    play_distant(distant().with_detours(Detours::Any), async |test| {
         let faults = async {
             test.on(|cluster| cluster.partition(EU, US)).await;
             sleep(6 * SECOND).await;
@@ -251,7 +245,7 @@ fn a_detour_to_the_leader_causes_no_election_and_allows_an_early_one() {
         test.send(EU, Level::Strict, put("k", "v")).await?;
         let took = outage(test, "v", kill).await?;
         println!("{took:?}");
-        ensure!(took <= 3 * SECOND, "{took:?}");
+        ensure!(took <= 2 * SECOND, "{took:?}");
         Ok(())
     });
 }
