@@ -242,7 +242,11 @@ impl Node {
             replicas.is_quarantined(range)
                 || replicas.cluster.node().is_ok_and(|node| joining == Some(node))
         };
-        marks.held.retain(|(range, ..)| replicas.get(*range).is_some() || !is_rebuilding(*range));
+        let ranges = marks.held.chunk_by(|a, b| a.0 == b.0).map(|of_range| of_range[0].0);
+        let closed: Vec<_> = ranges
+            .filter(|range| replicas.get(*range).is_none() && is_rebuilding(*range))
+            .collect();
+        marks.held.retain(|(range, ..)| !closed.contains(range));
         Some(marks)
     }
 

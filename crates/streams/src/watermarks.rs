@@ -91,9 +91,12 @@ impl Watermarks {
         self.change(range, origin, |watermark| watermark.passed = up_to);
     }
 
-    /// Whether W is below the time of [`Watermarks::let_pass`].
-    pub fn is_passed(&self, range: RangeId, origin: NodeId) -> bool {
-        self.watermark(range, origin).is_some_and(|watermark| watermark.up_to < watermark.passed)
+    /// The origins whose V cannot pass their W in a range, with that W. It omits newcomers, and origins whose W is
+    /// below the time of [`Watermarks::let_pass`].
+    pub fn limiting_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
+        self.watermarks_in(range)
+            .filter(|(_, mark)| mark.standing != Standing::Newcomer && mark.passed <= mark.up_to)
+            .map(|(origin, watermark)| (origin, watermark.up_to))
     }
 
     /// Records that the store may lack an origin's deltas in a range up to `up_to`, because they were folded

@@ -2,6 +2,7 @@
 //!
 //! Faults are in `cluster/faults.rs`, the program of a node's host is in `cluster/program.rs`.
 
+mod activity;
 mod faults;
 mod moves;
 mod program;
@@ -18,6 +19,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use activity::Activity;
 use anyhow::{Result, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
@@ -212,6 +214,7 @@ struct SimNode {
     failure: Failure,
     engine: OpenEngine,
     node: RunningNode,
+    activity: Activity,
     crash_point: Arc<CrashPoint>,
     read_mode: NextReadMode,
 }
@@ -464,6 +467,7 @@ impl Cluster {
         let failure = Failure::default();
         let engine: OpenEngine = Arc::new(Mutex::new(Weak::new()));
         let running: RunningNode = Arc::new(Mutex::new(Weak::new()));
+        let activity = Activity::default();
         let crash_point = Arc::new(CrashPoint::new(disk.clone(), Arc::clone(&self.armed)));
         let read_mode = Arc::new(Mutex::new(self.layout.read_mode));
         let program = Program {
@@ -505,6 +509,7 @@ impl Cluster {
             failure: Arc::clone(&failure),
             engine: Arc::clone(&engine),
             node: Arc::clone(&running),
+            activity: activity.clone(),
             crash_point: Arc::clone(&crash_point),
             read_mode: Arc::clone(&read_mode),
         };
@@ -530,6 +535,7 @@ impl Cluster {
             failure,
             engine,
             node: running,
+            activity,
             crash_point,
             read_mode,
         };
@@ -720,8 +726,10 @@ impl Cluster {
             }
         }
         for sim_node in self.nodes.values() {
-            let node = sim_node.node.lock().expect(NO_PANIC).upgrade();
-            self.invariants.check_watermarks(&sim_node.host, || node.as_ref()?.local_marks());
+            self.invariants.check_watermarks(&sim_node.host, || {
+                let node = sim_node.node.lock().expect(NO_PANIC).upgrade()?;
+                sim_node.activity.take_has_run().then(|| node.local_marks())?
+            });
         }
         match self.invariants.violation() {
             Some(found) => Err(anyhow!(found).context(format!("after {:?}", self.now()))),

@@ -22,14 +22,9 @@ impl Streams {
         let state = self.state();
         let of = |range: &RangeId| {
             let range = *range;
-            state.watermarks.of_range(range).map(move |(origin, mark)| (range, origin, mark))
+            state.watermarks.limiting_in(range).map(move |(origin, mark)| (range, origin, mark))
         };
-        let held = state.overlays.keys().flat_map(of);
-        let limits_visible = |(range, node, _): &(RangeId, NodeId, Timestamp)| {
-            !state.watermarks.is_newcomer(*range, *node)
-                && !state.watermarks.is_passed(*range, *node)
-        };
-        let held = held.filter(limits_visible).collect();
+        let held = state.overlays.keys().flat_map(of).collect();
         let origins = state.watermarks.origins().into_iter();
         let visible = origins.map(|origin| (origin, state.visible.of(origin))).collect();
         LocalWatermarks { durable: state.frontier.durable(), held, visible }

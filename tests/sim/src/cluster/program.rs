@@ -12,6 +12,7 @@ use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_types::RangeId;
 
 use super::NO_PANIC;
+use super::activity::Activity;
 use crate::clock::NodeClock;
 use crate::cpu::SimCpu;
 use crate::disk::{SimEngine, SlowFlush, SyncDelay};
@@ -37,6 +38,7 @@ pub(super) struct Program {
     pub(super) failure: Failure,
     pub(super) engine: OpenEngine,
     pub(super) node: RunningNode,
+    pub(super) activity: Activity,
     pub(super) crash_point: Arc<CrashPoint>,
     pub(super) read_mode: NextReadMode,
 }
@@ -48,6 +50,7 @@ impl Program {
             Ok(node) => {
                 let node = Arc::new(node);
                 *self.node.lock().expect(NO_PANIC) = Arc::downgrade(&node);
+                self.activity.started();
                 node.failed().await
             }
             Err(error) => format!("it did not start: {error:#}"),

@@ -16,7 +16,14 @@ use crate::violation::{Check, Violation};
 
 /// The watermarks of each host that have been checked since it started.
 #[derive(Default)]
-pub(crate) struct Watermarks(BTreeMap<Arc<str>, BTreeMap<(RangeId, NodeId), Timestamp>>);
+pub(crate) struct Watermarks(BTreeMap<Arc<str>, Checked>);
+
+#[derive(Default)]
+struct Checked {
+    highest: BTreeMap<(RangeId, NodeId), Timestamp>,
+    /// The watermarks at the last check. Few change in one step, and comparing is cheaper than a search.
+    last: Vec<(RangeId, NodeId, Timestamp)>,
+}
 
 impl Watermarks {
     /// A host has started.
@@ -31,16 +38,18 @@ impl Watermarks {
         marks: &[(RangeId, NodeId, Timestamp)],
         deltas: &Deltas,
     ) -> Option<Violation> {
-        let known = self.0.entry(Arc::clone(host)).or_default();
+        let Checked { highest, last } = self.0.entry(Arc::clone(host)).or_default();
         let mut found = None;
-        for (range, origin, watermark) in marks {
-            let before = known.entry((*range, *origin)).or_default();
+        let changed = marks.iter().enumerate().filter(|(at, mark)| last.get(*at) != Some(mark));
+        for (_, (range, origin, watermark)) in changed {
+            let before = highest.entry((*range, *origin)).or_default();
             if *watermark > *before {
                 let lacks = lacks(host, *range, *origin, (*before, *watermark), deltas);
                 found = found.or(lacks);
                 *before = *watermark;
             }
         }
+        marks.clone_into(last);
         found
     }
 
