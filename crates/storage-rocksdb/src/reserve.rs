@@ -8,7 +8,7 @@
 //! ```
 //!
 //! RocksDB creates its files itself, so their inodes must be free for a moment. The program that has used up the others
-//! may take these too. So they are freed as late as possible, and only if a first one stays free.
+//! may take these too. So they are freed as late as possible, and only if it does not take a first few at once.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -33,9 +33,11 @@ const FLUSH_FILES: u64 = 8;
 const LOAN_FILES: u64 = 2 * FLUSH_FILES;
 /// One part in this many of the reserve is never lent. It stays for the journal and the next start.
 const KEPT_DIVISOR: u64 = 4;
-/// The first freed inode must stay free for this long.
+/// This many inodes are freed first. A program that creates a file now and then may take one, but not all ...
+const PROBE_FILES: u64 = 3;
+/// ... within this time.
 const PROBE: Duration = Duration::from_millis(20);
-/// After another program has taken that inode, none is freed for this many rounds.
+/// After another program has taken them all, none is freed for this many rounds.
 const PAUSED_ROUNDS: u32 = 40;
 
 pub(crate) struct Reserve {
@@ -97,7 +99,7 @@ impl Reserve {
         self.lend_probing(wait_for_other_programs)
     }
 
-    /// Like [`Self::lend`]. On a disk without any, `wait` runs after the first inode is freed.
+    /// Like [`Self::lend`]. On a disk without any, `wait` runs after the first inodes are freed.
     pub(crate) fn lend_probing(&self, wait: impl FnOnce()) -> Option<Loan<'_>> {
         let mut state = self.state.lock();
         self.release(&mut state, LOAN_FILES, self.size / KEPT_DIVISOR, wait);
@@ -145,22 +147,21 @@ impl Reserve {
             return;
         }
         // A program that takes each inode at once would have left none.
-        if before == 0 && self.delete_last(state) {
+        if before == 0 && self.delete(state, PROBE_FILES, kept) > 0 {
             wait();
             if self.free() == 0 {
                 state.paused_rounds = PAUSED_ROUNDS;
                 return;
             }
         }
-        for _ in 0..wanted.saturating_sub(self.free()).min(state.held - kept) {
-            self.delete_last(state);
-        }
+        self.delete(state, wanted.saturating_sub(self.free()), kept);
     }
 
-    /// Returns whether the file still existed. An operator may have deleted it.
-    fn delete_last(&self, state: &mut State) -> bool {
-        state.held -= 1;
-        fs::remove_file(self.file(state.held)).is_ok()
+    /// Deletes up to `count` files, and leaves `kept`. Returns how many still existed: an operator may have deleted some.
+    fn delete(&self, state: &mut State, count: u64, kept: u64) -> usize {
+        let numbers = state.held.saturating_sub(count).max(kept)..state.held;
+        state.held = numbers.start;
+        numbers.rev().filter(|number| fs::remove_file(self.file(*number)).is_ok()).count()
     }
 
     fn create(&self, number: u64) -> io::Result<()> {

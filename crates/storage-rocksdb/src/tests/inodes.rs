@@ -145,20 +145,29 @@ fn a_store_without_inodes_restarts_from_its_reserve_and_otherwise_names_the_caus
 }
 
 #[test]
-fn a_program_that_takes_each_freed_inode_gets_only_one_and_the_journal_continues() {
+fn a_program_that_takes_each_freed_inode_gets_only_three_and_the_journal_continues() {
     let Some(disk) = Disk::mount(400) else { return };
     let engine = disk.open().unwrap();
     disk.take_inodes();
     for _ in 0..10 {
         assert!(engine.store.reserve.lend_probing(|| disk.take_inodes()).is_none());
     }
-    assert_eq!(disk.reserved(), Options::default().reserve_files - 1);
+    assert_eq!(disk.reserved(), Options::default().reserve_files - 3);
     (0..3).for_each(|key| write_row(&engine, key, SEGMENT_BYTES));
     assert_eq!(files::segments(&disk.store()).len(), 3);
     wait_until("the reserve lends again", || {
         reserve::round(&engine.store);
         engine.store.reserve.lend().is_some()
     });
+}
+
+#[test]
+fn a_program_that_creates_a_file_now_and_then_prevents_no_loan() {
+    let Some(disk) = Disk::mount(400) else { return };
+    let engine = disk.open().unwrap();
+    disk.take_inodes();
+    let create = || drop(File::create(disk.0.path().join("late")).unwrap());
+    assert!(engine.store.reserve.lend_probing(create).is_some());
 }
 
 #[test]
