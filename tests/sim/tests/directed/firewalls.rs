@@ -26,9 +26,11 @@ fn check(firewalls: &'static [(u32, u32)], serving: &'static [u32]) {
             if kept_awake == 0 {
                 test.until_quiet().await?;
             }
-            for (from, to) in firewalls {
-                test.on(|cluster| cluster.add_firewall(*from, *to)).await;
-            }
+            // In one step, or the redial of a reset connection could pass before the next firewall exists.
+            test.on(move |cluster| {
+                firewalls.iter().for_each(|(from, to)| cluster.add_firewall(*from, *to));
+            })
+            .await;
             sleep(SETTLED).await;
 
             // Several cooldowns of the balancer pass, so it could return a leadership to the preferred node.

@@ -365,8 +365,10 @@ fn with_leases_twelve_idle_ranges_take_one_round_trip() {
         sleep(2 * SECOND).await;
         let leader = script.range_of("0").await?.leader;
         let scan = wire::Command { receipt: wire::ReceiptDetail::Full.into(), ..strict(full()) };
-        // The first scan opens the links.
-        ensure!(result(script, leader, scan.clone()).await?.rows.len() == 12);
+        // The first scan opens the links. The second can still take two round trips.
+        for _ in 0..2 {
+            ensure!(result(script, leader, scan.clone()).await?.rows.len() == 12);
+        }
         let reply = script.host.send(leader, scan).await?;
         ensure!(page_text(&reply)?.ends_with("00011= snapshot"), "{reply:?}");
         let took = Duration::from_micros(reply.receipt.context("no receipt")?.server_us);
