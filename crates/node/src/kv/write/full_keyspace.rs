@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::RELEASE_0_6_LEVEL;
-use latitude_range::{Locks, Op, Operation, Prospect, Step, ValueType, WriteResult};
+use latitude_range::{Edit, Element, Locks, Op, Operation, Prospect, Step, ValueType, WriteResult};
 use latitude_types::{Error, KeySpan, Level, OperationId, OperationKind, Reason, Timestamp};
 use tokio::time::timeout_at;
 
@@ -190,6 +190,12 @@ impl Serving<'_> {
                     }
                     let removed_ids = listed.as_deref().unwrap_or(context);
                     growth += reader.growth(key, &id, op, removed_ids).map_err(internal)?;
+                    if let Op::Edit(edit) = op
+                        && id.kind == OperationKind::Local
+                        && let Some(row) = reader.get(key).map_err(internal)?
+                    {
+                        growth += bytes_only_hidden(edit, row.content.elements());
+                    }
                 }
                 let conditions = operation.transaction().map_or(&[][..], |of| &of.conditions);
                 Ok(Forecast { growth, conditions: reader.prospect(conditions).map_err(internal)? })
@@ -202,6 +208,20 @@ impl Serving<'_> {
     fn keyspace_full(&self) -> Error {
         refusal(&self.kv.cluster.catalog.current(), self.handle.record.keyspace)
     }
+}
+
+/// The bytes by which a local edit shortens fields. Their old values stay as hidden copies, which no count shows, so
+/// these bytes must not pay for other fields.
+fn bytes_only_hidden(edit: &Edit, live: &[Element]) -> i64 {
+    let mut hidden = 0;
+    for (field, value) in &edit.put {
+        let from_field = &live[live.partition_point(|copy| copy.name < *field)..];
+        let copies = from_field.iter().take_while(|copy| copy.name == *field);
+        if let Some(visible) = copies.max_by_key(|copy| copy.time()) {
+            hidden += visible.value.len().saturating_sub(value.len());
+        }
+    }
+    hidden as i64
 }
 
 /// Whether the effect of an operation depends on the old row. A touch carries no value that its key lacks.

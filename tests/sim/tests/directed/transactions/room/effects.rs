@@ -180,6 +180,22 @@ fn hidden_copies_of_a_field_neither_count_nor_stop_its_next_write() {
         }
         let added = causal.map_put("k", "g", "").await;
         ensure!(added.is_err_and(|error| error.reason == Reason::ValueTooLarge));
+        // Only the log drops the old value of a field, so only there can a shorter one pay for another field.
+        let edit = |fields: [(&'static str, usize); 2]| {
+            let field = |(field, len): (&'static str, usize)| wire::Field {
+                field: field.into(),
+                value: vec![0; len].into(),
+            };
+            Operation::Edit(wire::Edit {
+                key: "k".into(),
+                put: fields.map(field).into(),
+                ..Default::default()
+            })
+        };
+        ensure_full(&script.send(1, Level::Eventual, edit([("f", 1000), ("g", 99)])).await)?;
+        script.send(1, Level::Strict, edit([("f", 1000), ("g", 99)])).await?;
+        sleep(SECOND).await;
+        script.send(1, Level::Eventual, edit([("f", 990), ("g", 99)])).await?;
         Ok(())
     });
 }
