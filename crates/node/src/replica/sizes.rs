@@ -125,7 +125,7 @@ pub(crate) fn refusal(directory: &Directory, keyspace: KeyspaceId) -> Error {
 fn remedy(name: &str) -> String {
     format!(
         "delete keys, or raise the limit with `latitude admin keyspace set {name} --max-size BYTES`. Deletes count \
-         after a delay"
+         after about 6 s"
     )
 }
 

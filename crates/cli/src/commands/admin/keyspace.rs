@@ -100,7 +100,7 @@ pub(crate) struct CreateKeyspaceArgs {
     /// The maximum size of a value, up to 8MiB [default: 1MiB]
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
-    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that add data fail
+    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that make the keyspace larger fail
     #[arg(long, value_name = "BYTES", value_parser = bytes_or_none)]
     max_size: Option<u64>,
     /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
@@ -187,7 +187,7 @@ pub(crate) struct SetKeyspaceArgs {
     /// The maximum size of a value, up to 8MiB. Existing larger values are kept
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
-    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that add data fail
+    /// A soft limit on one copy of the data, like 10GiB, or `none`. Above it, writes that make the keyspace larger fail
     #[arg(long, value_name = "BYTES", value_parser = bytes_or_none)]
     max_size: Option<u64>,
     /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
