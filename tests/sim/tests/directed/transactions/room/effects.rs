@@ -261,3 +261,36 @@ fn below_feature_level_9_deletes_pay_only_within_their_range() {
         ensure_full(&script.host.send(1, commit_if(&[&exists("a")], moved("a", "e", 199))).await)
     });
 }
+
+#[test]
+fn a_move_between_ranges_keeps_its_key_when_they_split_during_the_grant() {
+    play(layout(15, 3), limited(), async |script| {
+        script.strict().put("a00", vec![0; 197]).await?;
+        script.strict().put("zzz", vec![0; 1197]).await?;
+        ensure_size(script, 1400).await?;
+        let (mut from, mut moves) = ("a00".to_owned(), 0);
+        for round in 1..=10u32 {
+            let to = format!("{}{round:02}", if from.starts_with('a') { 'x' } else { 'a' });
+            let lease = async {
+                sleep(SECOND / 100 * round).await;
+                script.host.send(1 + round % 3, commit(moved(&from, &to, 197))).await
+            };
+            let (sent, split) = futures::join!(lease, script.split(&to));
+            split?;
+            until_settled(script).await?;
+            let (has_old, has_new) =
+                (script.strict().get(&from).await?, script.strict().get(&to).await?);
+            let (has_old, has_new) = (has_old.value.is_some(), has_new.value.is_some());
+            ensure!(has_old != has_new, "round {round}: {sent:?}");
+            ensure!(
+                !sent.is_err_and(|error| error.reason == Reason::ValueTooLarge),
+                "round {round}"
+            );
+            if has_new {
+                (from, moves) = (to, moves + 1);
+            }
+        }
+        ensure!(moves >= 8, "only {moves} rounds have moved the key");
+        Ok(())
+    });
+}
