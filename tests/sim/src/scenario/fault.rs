@@ -286,6 +286,10 @@ pub(crate) fn draw(
                 true => Action::TakeInodes(one),
                 false => Action::LeaveFree(one, 16),
             };
+            if !matches!(action, Action::LeaveFree(_, 16)) {
+                // A node looks at its disk once a second, so it would miss a short fault.
+                steps.until += Duration::from_secs(2);
+            }
             steps.lasting(action, Action::RepairDisk(one));
         }
         Kind::SlowDisk => {
