@@ -365,7 +365,8 @@ fn with_leases_twelve_idle_ranges_take_one_round_trip() {
         sleep(2 * SECOND).await;
         let leader = script.range_of("0").await?.leader;
         let scan = wire::Command { receipt: wire::ReceiptDetail::Full.into(), ..strict(full()) };
-        // The first scan opens the links. The second can still take two round trips.
+        // A leader first notes its clock in a read. Its lease covers the scan's moment only once a quorum has
+        // acknowledged a later append, so the warm-up must last until the next heartbeat.
         for _ in 0..2 {
             ensure!(result(script, leader, scan.clone()).await?.rows.len() == 12);
         }
