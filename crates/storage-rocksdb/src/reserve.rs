@@ -194,7 +194,8 @@ pub(crate) fn start(store: Arc<Store>) -> Result<Ticker> {
     Ticker::start("storage-reserve", INTERVAL, move |ticks| ticks.for_each(|()| round(&store)))
 }
 
-/// Frees inodes for the flushes and compactions that RocksDB starts or retries by itself, and takes them back later.
+/// Deletes files of the reserve, so that RocksDB's background flushes and compactions find free inodes. Refills the
+/// reserve later.
 pub(crate) fn round(store: &Store) {
     // The path of a failed store may belong to another one.
     if store.status.check().is_ok() {

@@ -90,8 +90,9 @@ impl Usage {
 /// A keyspace that is above its limit.
 pub(crate) struct Full {
     keyspace: Arc<KeyspaceRecord>,
-    /// Whether it has twice the size at which it settled when it became full. Local writes can cause that although each
-    /// of them adds nothing at its own node, so they are then rejected by their kind.
+    /// Whether the keyspace has twice the size that it had shortly after it became full. Concurrent local writes can
+    /// cause that, although none adds data at its own node. Local writes other than deletes, removes and touches are
+    /// then rejected.
     pub(crate) has_doubled: bool,
 }
 

@@ -65,8 +65,8 @@ impl Peers {
         }
     }
 
-    /// Opens both Raft lanes to a distant peer, unless they are open. Otherwise an election, or the first large append
-    /// of its winner, would wait for the handshakes. A detour opens its own lanes, within the relay's budget.
+    /// Opens both Raft lanes to a distant peer, unless they are open. Otherwise an election, or the new leader's first
+    /// large append, would wait for new connections. A detour opens its own lanes, within the relay's budget.
     fn prepare_appends(&self, node: NodeId) {
         let state = self.state(node);
         if state.is_detoured() || state.distance.get().is_none_or(|distance| distance <= NEAR) {

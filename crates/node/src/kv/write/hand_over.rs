@@ -16,7 +16,8 @@ use crate::replica::proposer::not_leader;
 const WAKE_EVERY: Duration = Duration::from_millis(50);
 
 impl Serving<'_> {
-    /// Has this full leader hand over its range. Returns if no voter takes it within a few round trips.
+    /// Asks the balancer to transfer this range's leadership, because the disk is full. Returns `Ok` if this replica
+    /// still leads after a few round trips, or if no other voter is fit to lead.
     ///
     /// # Errors
     /// `NO_LEADER` or `NOT_LEADER` once this replica no longer leads. All clients retry both.

@@ -136,7 +136,7 @@ struct Queue {
     delayed: Option<Delayed>,
 }
 
-/// What a finished request shows about one of its queues.
+/// A finished request's measurement of the delay in one of its queues.
 #[derive(Clone, Copy)]
 struct Sample {
     range: Option<RangeId>,
