@@ -7,6 +7,7 @@ use latitude_storage::{Column, Engine, Kind, Lane, Result, Scan, Tier, View};
 
 use super::files;
 use super::space::fill;
+use crate::database;
 
 const KEY: [u8; 4] = 50u32.to_be_bytes();
 
@@ -35,6 +36,10 @@ fn a_cached_read_reports_a_miss_until_a_request_has_read_the_row() {
 fn a_cached_scan_fails_at_a_missing_block_and_shows_no_older_row() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
+    // When a snapshot ends, RocksDB rewrites the oldest file in the background. The new file would not be cached.
+    let db = &engine.store.db;
+    db.set_options_cf(database::family(db, Column::Base), &[("disable_auto_compactions", "true")])
+        .unwrap();
     let scan = |tier, scan| -> Vec<Result<usize>> {
         let view = engine.snapshot_in(tier);
         view.scan(Column::Base, scan).map(|row| Ok(row?.1.len())).collect()
