@@ -259,9 +259,20 @@ fn outages(rows: &Rows) -> Result<String> {
 
 fn overload(rows: &Rows) -> Result<String> {
     let Rows(phases) = rows.select(json!({ "kind": "overload" }))?;
-    let pointers =
-        ["/phase", "/offered_to_capacity", RATE, P99, "/elections", "/locks_lost", "/errors"];
-    let header = "phase | offered, times the first rate | successful per second | 99th percentile, ms | elections | locks lost | failed";
+    let pointers = [
+        "/phase",
+        "/offered_to_capacity",
+        RATE,
+        P99,
+        "/node_latency_ms/p99",
+        "/longest_renewal_ms",
+        "/idle_longest_renewal_ms",
+        "/locks_lost",
+        "/idle_locks_lost",
+        "/elections",
+        "/errors",
+    ];
+    let header = "phase | offered, times the first rate | successful per second | 99th percentile, ms | in the nodes, ms | longest renewal, ms | of idle clients, ms | locks lost | of idle clients | elections | failed";
     let table = table(header, phases.iter().map(|phase| cells(phase, &pointers)));
     // More requests in flight can give a higher rate, so the benchmark's name for this phase would mislead.
     let table = table.replace("| capacity |", "| 512 in flight |");
