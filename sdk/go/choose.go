@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,6 +15,8 @@ const (
 	helloTimeout = 5 * time.Second
 	// How long a usable node waits for the reply of a better one.
 	choiceTimeout = 500 * time.Millisecond
+	// How long greetings continue after the choice, if the region of an address is unknown.
+	learnTimeout = 2 * time.Second
 )
 
 // A candidate is a usable node with its greeting, or else a failure.
@@ -27,6 +30,12 @@ type candidate struct {
 	isForeign bool
 }
 
+// A greeting is the result of one address.
+type greeting struct {
+	address string
+	candidate
+}
+
 func (c candidate) discard() {
 	if c.conn != nil {
 		go c.conn.Close()
@@ -37,33 +46,42 @@ func (c candidate) discard() {
 // the client's region, then the first reply. known is the greeting of an earlier node, or nil. It
 // rejects the node of except, unless that is nil.
 func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.HelloReply, except *link) candidate {
-	t := n.target
 	began, limit := time.Now(), time.Duration(n.helloLimit.Load())
 	usual := cmp.Or(limit, helloTimeout)
 	// The first search knows no distance, so it may use the whole timeout.
 	ctx, cancel := context.WithTimeout(n.ctx, cmp.Or(limit, max(helloTimeout, n.timeout)))
-	defer cancel()
-	candidates := make(chan candidate)
+	greetings := make(chan greeting)
 	for _, address := range seeds {
-		go func() { candidates <- greet(ctx, t, address, known) }()
+		go func() { greetings <- greeting{address, n.greet(ctx, address, known)} }()
 	}
-	penalty := func(c candidate) (sum int) {
-		if wasTried(c.conn.address) {
+	penalty := func(address string) (sum int) {
+		if wasTried(address) {
 			sum += 4
 		}
-		if n.isFull(c.conn.address) {
+		if n.isFull(address) {
 			sum += 2
 		}
-		if !t.isHome(c.hello.Region) {
+		if region, isKnown := n.regions.Load(address); isKnown && !n.target.isHome(region.(string)) {
 			sum++
 		}
 		return sum
 	}
 	var best, refused candidate
 	var messages []string
-	foreign := 0
-	for range seeds {
-		switch c := <-candidates; {
+	var choiceEnds <-chan time.Time
+	foreign, unanswered := 0, slices.Clone(seeds)
+	mayWin := func(address string) bool { return best.conn == nil || penalty(address) < penalty(best.conn.address) }
+choice:
+	for slices.ContainsFunc(unanswered, mayWin) {
+		var next greeting
+		select {
+		case next = <-greetings:
+		case <-choiceEnds:
+			break choice
+		}
+		at := slices.Index(unanswered, next.address)
+		unanswered = slices.Delete(unanswered, at, at+1)
+		switch c := next.candidate; {
 		case c.failure != nil:
 			// This node may soon be usable, and so deserves the next search.
 			left := usual - time.Since(began)
@@ -77,16 +95,16 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 			}
 		case except != nil && c.hello.Node == except.node:
 			c.discard()
-		case best.conn == nil || penalty(c) < penalty(best):
+		case best.conn == nil:
+			best, choiceEnds = c, time.After(choiceTimeout)
+		case mayWin(next.address):
 			best.discard()
-			if best = c; penalty(best) == 0 {
-				cancel()
-			}
-			defer time.AfterFunc(choiceTimeout, cancel).Stop()
+			best = c
 		default:
 			c.discard()
 		}
 	}
+	go n.finishGreetings(unanswered, greetings, cancel)
 	if best.conn != nil {
 		usual = max(helloTimeout, 2*best.elapsed)
 	} else if time.Since(began) >= usual {
@@ -102,13 +120,33 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 	return candidate{failure: unsent("%s", strings.Join(messages, "; ")), isForeign: foreign == len(seeds)}
 }
 
-func greet(ctx context.Context, t *target, address string, known *pb.HelloReply) candidate {
-	began := time.Now()
+// finishGreetings discards the greetings that have lost. It cancels them only once their regions are
+// known, because distant nodes reply after the choice.
+func (n *nodes) finishGreetings(unanswered []string, greetings <-chan greeting, cancel func()) {
+	defer cancel()
+	defer time.AfterFunc(learnTimeout, cancel).Stop()
+	isUnknown := func(address string) bool {
+		_, isKnown := n.regions.Load(address)
+		return !isKnown
+	}
+	for range unanswered {
+		if n.target.region == "" || !slices.ContainsFunc(unanswered, isUnknown) {
+			cancel()
+		}
+		(<-greetings).discard()
+	}
+}
+
+func (n *nodes) greet(ctx context.Context, address string, known *pb.HelloReply) candidate {
+	t, began := n.target, time.Now()
 	conn, failure := dial(t, address)
 	if failure != nil {
 		return candidate{failure: failure}
 	}
 	hello, err := pb.NewLatitudeClient(conn).Hello(conn.login(ctx), &pb.HelloRequest{Region: t.region})
+	if err == nil {
+		n.regions.Store(address, hello.Region)
+	}
 	isForeign := false
 	switch {
 	case err != nil:

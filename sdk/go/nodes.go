@@ -33,6 +33,8 @@ type nodes struct {
 	// Whether the last search has found only nodes of another cluster.
 	isForeign atomic.Bool
 	tracer    atomic.Pointer[tracing.Tracer]
+	// The region that each address has last reported. With it, a search need not wait for distant nodes.
+	regions sync.Map
 
 	mu       sync.Mutex
 	ids      *ids

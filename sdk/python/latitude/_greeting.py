@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
+from . import _background
 from ._connection import Connection, Outcome
 from ._url import Url
 from ._wait import now
@@ -19,6 +20,10 @@ from .v1 import types_pb2 as types
 _HELLO_SECONDS = 5.0
 # How long a usable node waits for the reply of a better one.
 _CHOICE_SECONDS = 0.5
+# How long a greeting continues after the choice, if the region of its address is unknown.
+_LEARN_SECONDS = 2.0
+
+_Replies = queue.SimpleQueue[tuple[Connection, Outcome]]
 
 
 class Greeted(NamedTuple):
@@ -48,15 +53,65 @@ class Limit:
             self.seconds = max(self.seconds, min(2 * self.seconds, self.client_timeout))
 
 
+class Regions:
+    """The region that each address has last reported. With it, a search need not wait for distant nodes."""
+
+    def __init__(self, own: str) -> None:
+        self._own = own
+        self._of: dict[str, str] = {}
+        self._learning: set[Connection] = set()
+
+    def may_be_near(self, address: str) -> bool:
+        return not self._own or self._of.get(address, self._own) == self._own
+
+    def record(self, address: str, hello: pb.HelloReply | types.Error) -> None:
+        if isinstance(hello, pb.HelloReply):
+            self._of[address] = hello.region
+
+    def learn(self, unanswered: set[Connection], replies: _Replies) -> set[Connection]:
+        """Takes over the greetings of unknown addresses, and returns them. Distant nodes reply after the choice."""
+        unknown = {connection for connection in unanswered if self._own and connection.address not in self._of}
+        if unknown:
+            self._learning.update(unknown)
+            _background.thread(functools.partial(self._await_replies, set(unknown), replies)).start()
+        return unknown
+
+    def close(self) -> None:
+        for connection in self._learning.copy():
+            self._release(connection)
+
+    def _await_replies(self, unanswered: set[Connection], replies: _Replies) -> None:
+        until = now() + _LEARN_SECONDS
+        with contextlib.suppress(queue.Empty):
+            while unanswered:
+                connection, outcome = replies.get(timeout=max(until - now(), 0))
+                self.record(connection.address, _parse(connection.address, outcome))
+                unanswered.discard(connection)
+                self._release(connection)
+        for connection in unanswered:
+            self._release(connection)
+
+    def _release(self, connection: Connection) -> None:
+        self._learning.discard(connection)
+        # During a fork, all connections are closed, and `close` would block.
+        if not connection.is_closed:
+            connection.close()
+
+
 def choose(
     url: Url,
     limit: Limit,
+    regions: Regions,
     addresses: Sequence[str],
     objection: Callable[[pb.HelloReply], str | None],
-    rank: Callable[[Greeted], tuple[float, ...]],
+    penalty: Callable[[str], tuple[float, ...]],
 ) -> Greeted | types.Error:
-    """The node without an objection that has the lowest rank, and then the earliest reply. No rank is below zeros."""
-    replies: queue.SimpleQueue[tuple[Connection, Outcome]] = queue.SimpleQueue()
+    """The node without an objection that has the lowest penalty, then the own region, then the earliest reply."""
+
+    def rank(connection: Connection) -> tuple[float, ...]:
+        return *penalty(connection.address), not regions.may_be_near(connection.address)
+
+    replies: _Replies = queue.SimpleQueue()
     began, seconds = now(), limit.begin()
     connections = [Connection(url, address) for address in addresses]
     request = pb.HelloRequest(region=url.region).SerializeToString()
@@ -64,29 +119,31 @@ def choose(
         done = functools.partial(lambda source, outcome: replies.put((source, outcome)), connection)
         connection.unary("Latitude/Hello", request, seconds, done)
 
-    usable: list[Greeted] = []
+    unanswered = set(connections)
+    best: Greeted | None = None
     failures: list[types.Error] = []
     until = began + seconds + 1
     with contextlib.suppress(queue.Empty):
-        for _ in connections:
+        while any(best is None or rank(other) < rank(best.connection) for other in unanswered):
             connection, outcome = replies.get(timeout=max(until - now(), 0))
+            unanswered.remove(connection)
             # A node that has failed may soon be usable, and so deserves the next search.
-            if not usable:
+            if best is None:
                 until = began + limit.seconds + 1
             hello = _parse(connection.address, outcome)
+            regions.record(connection.address, hello)
             if isinstance(hello, types.Error):
                 failures.append(hello)
             elif why := objection(hello):
                 failures.append(unreachable(f"{connection.address}: {why}", was_sent=False))
-            else:
-                usable.append(Greeted(connection, hello, now() - began))
-                until = began + usable[0].seconds + _CHOICE_SECONDS
-                if not any(rank(usable[-1])):
-                    break
-    best = min(usable, key=rank, default=None)
+            elif best is None:
+                best, until = Greeted(connection, hello, now() - began), now() + _CHOICE_SECONDS
+            elif rank(connection) < rank(best.connection):
+                best = Greeted(connection, hello, now() - began)
     limit.end(best, now() - began)
+    kept = {best.connection, *regions.learn(unanswered, replies)} if best else set()
     for connection in connections:
-        if best is None or connection is not best.connection:
+        if connection not in kept:
             connection.close()
     if best is not None:
         return best

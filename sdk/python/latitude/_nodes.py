@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from . import _background, _fork
-from ._greeting import Greeted, Limit, choose
+from ._greeting import Greeted, Limit, Regions, choose
 from ._ids import Ids
 from ._link import Link, Shared
 from ._pool import Pool
@@ -80,6 +80,7 @@ class Nodes:
         self.lock = threading.Lock()
         self.ids.replace_client()
         self.watches = Pool(self.url)
+        self._regions = Regions(self.url.region)
         # Until when each kind of call that needs the log begins on the detour.
         self.detour_until: dict[tuple[str, str], float] = {}
         self._home, self._detour = _Route(), _Route()
@@ -150,6 +151,7 @@ class Nodes:
             if link := route.link:
                 link.leave()
         self.watches.close()
+        self._regions.close()
 
     def _is_full(self, address: str) -> bool:
         return now() < self._full_until.get(address, 0)
@@ -214,11 +216,10 @@ class Nodes:
             foreign.append(self._is_foreign(hello))
             return self._objection(hello)
 
-        def rank(node: Greeted) -> tuple[float, ...]:
-            address = node.connection.address
-            return address == last, self._is_full(address), self._is_distant(node.hello.region)
+        def penalty(address: str) -> tuple[float, ...]:
+            return address == last, self._is_full(address)
 
-        chosen = choose(self.url, self._search_limit, self.url.seeds, objection, rank)
+        chosen = choose(self.url, self._search_limit, self._regions, self.url.seeds, objection, penalty)
         self.is_replaced = sum(foreign) == len(self.url.seeds)
         if isinstance(chosen, types.Error):
             return old if old is not None and old.failure is None else chosen
@@ -241,13 +242,12 @@ class Nodes:
         def objection(hello: pb.HelloReply) -> str | None:
             return "it is the client's own node" if hello.node == home.node else self._objection(hello)
 
-        def rank(node: Greeted) -> tuple[float, ...]:
-            address = node.connection.address
+        def penalty(address: str) -> tuple[float, ...]:
             avoid_for = max(self._failed_at.get(address, -math.inf) + RETURN_SECONDS - now(), 0)
-            return avoid_for, self._is_full(address), self._is_distant(node.hello.region)
+            return avoid_for, self._is_full(address)
 
         others = [address for address in self.url.seeds if address != home.connection.address]
-        chosen = choose(self.url, self._search_limit, others or self.url.seeds, objection, rank)
+        chosen = choose(self.url, self._search_limit, self._regions, others or self.url.seeds, objection, penalty)
         if isinstance(chosen, Greeted):
             return self._link(chosen, is_detour=True)
         if old is not None and old.node == home.node:

@@ -22,6 +22,8 @@ const IN_FLIGHT = 1024;
 const HELLO_MS = 5000;
 // How long a usable node waits for the reply of a better one.
 const CHOICE_MS = 500;
+// How long a greeting continues after the choice, if the region of its address is unknown.
+const LEARN_MS = 2000;
 const FOREIGN = "it belongs to another cluster than the node that this client has used before";
 
 interface Candidate {
@@ -52,6 +54,8 @@ export class Nodes {
   #helloMs: number | undefined;
   /** Until when each address counts as full. */
   readonly #fullUntil = new Map<string, number>();
+  /** The region that each address has last reported. With it, a search need not wait for distant nodes. */
+  readonly #regions = new Map<string, string>();
 
   constructor(
     readonly url: Url,
@@ -160,8 +164,8 @@ export class Nodes {
   /** Greets all seeds at once. Prefers an untried node, then one with room, the own region, an early reply. */
   async #choose(seeds: string[], wasTried: (address: string) => boolean, exceptNode?: number): Promise<Candidate | Failure> {
     if (this.closed.aborted) return Failure.unsent("the client is closed");
-    const rank = ({ connection: { address }, hello }: Candidate) =>
-      (wasTried(address) ? 4 : 0) + (this.#isFull(address) ? 2 : 0) + (this.#isNear(hello) ? 0 : 1);
+    const mayBeNear = (address: string) => this.#isNear({ region: this.#regions.get(address) ?? this.url.region });
+    const rank = ({ address }: Connection) => (wasTried(address) ? 4 : 0) + (this.#isFull(address) ? 2 : 0) + (mayBeNear(address) ? 0 : 1);
     const [began, usualMs] = [now(), this.#helloMs ?? HELLO_MS];
     // The first search knows no distance, so it may use the whole timeout.
     const limitMs = this.#helloMs ?? Math.max(HELLO_MS, this.timeoutMs);
@@ -171,7 +175,8 @@ export class Nodes {
     const failures: Failure[] = [];
     let best: Candidate | undefined;
     let until = Infinity;
-    while (greetings.size && (!best || rank(best) > 0)) {
+    const mayWin = (of: Connection) => !best || rank(of) < rank(best.connection);
+    while ([...greetings.keys()].some(mayWin)) {
       const next = await within(Promise.race(greetings.values()), until - now());
       if (!next) break;
       const { of: connection, hello } = next;
@@ -181,19 +186,28 @@ export class Nodes {
         // This node may soon be usable, and so deserves the next search.
         if (!best) until = began + usualMs + CHOICE_MS;
       } else if (hello.node !== exceptNode) {
-        const candidate = { connection, hello, elapsedMs: now() - began };
-        if (!best || rank(candidate) < rank(best)) best = candidate;
+        if (mayWin(connection)) best = { connection, hello, elapsedMs: now() - began };
         until = Math.min(until, now() + CHOICE_MS);
       }
     }
     forget();
     if (best) this.#helloMs = Math.max(HELLO_MS, Math.ceil(2 * best.elapsedMs));
     else this.#helloMs = Math.max(usualMs, now() - began < usualMs ? 0 : Math.min(2 * usualMs, this.timeoutMs));
-    connections.filter((of) => of !== best?.connection).forEach((of) => of.close());
+    for (const connection of connections.filter((of) => of !== best?.connection)) {
+      const greeting = best && greetings.get(connection);
+      if (greeting) void this.#learnRegion(connection, greeting);
+      else connection.close();
+    }
     const refusal = failures.find((of) => of.reason === "UNAUTHENTICATED");
     const unreachable = Failure.unsent(failures.map(({ message }) => message).join("; "));
     unreachable.isForeign = failures.filter(({ isForeign }) => isForeign).length === seeds.length;
     return best ?? refusal ?? unreachable;
+  }
+
+  /** Closes a connection that has lost. If its region is unknown, it first waits briefly for the reply. */
+  async #learnRegion(connection: Connection, greeting: Promise<unknown>): Promise<void> {
+    if (this.url.region && !this.#regions.has(connection.address)) await within(greeting, LEARN_MS, this.closed).catch(() => {});
+    connection.close();
   }
 
   async #greet(connection: Connection, limitMs: number): Promise<pb.HelloReply | Failure> {
@@ -202,6 +216,7 @@ export class Nodes {
     if (outcome instanceof Failure) return Object.assign(outcome, { mayHaveApplied: false });
     try {
       const hello = fromBinary(pb.HelloReplySchema, outcome);
+      this.#regions.set(connection.address, hello.region);
       const objection = this.#objection(hello);
       if (!objection) return hello;
       return Object.assign(Failure.unsent(`${connection.address}: ${objection}`), { isForeign: objection === FOREIGN });
