@@ -44,6 +44,8 @@ type KeyspaceSettings struct {
 	Ranges     uint32
 	// Place has the voters by region. Leaders prefer the first one.
 	Place []Replicas
+	// ValueLimit is the maximum size of a value in bytes, up to 8 MiB. With 0, it is 1 MiB.
+	ValueLimit uint32
 }
 
 // Replicas is a number of replicas in a region.
@@ -191,7 +193,7 @@ func checkKeyspaceName(name string) error {
 func (s KeyspaceSettings) request(name string) (request *pb.CreateKeyspaceRequest, err error) {
 	request = &pb.CreateKeyspaceRequest{
 		Name: name, Type: pb.ValueType(slices.Index(valueTypes, s.Type)),
-		GroupSeparator: []byte(s.Group), LogOnly: s.LogOnly, Ranges: s.Ranges,
+		GroupSeparator: []byte(s.Group), LogOnly: s.LogOnly, Ranges: s.Ranges, ValueLenMax: s.ValueLimit,
 	}
 	if request.Type < 0 {
 		return nil, invalid("the types are register, siblings, counter, set, map and flag")
@@ -237,6 +239,7 @@ func keyspaceInfoOf(raw *pb.KeyspaceStatus) KeyspaceInfo {
 	settings := KeyspaceSettings{
 		Type: nameOf(valueTypes, raw.GetType()), Group: string(raw.GetGroupSeparator()), LogOnly: raw.GetLogOnly(),
 		DefaultLevel: nameOf(levels, raw.GetDefaultLevel()), DefaultTTL: fromMillis(raw.GetDefaultTtlMs()), Ranges: raw.GetRanges(),
+		ValueLimit: raw.GetValueLenMax(),
 	}
 	for _, voters := range raw.GetPlace() {
 		settings.Place = append(settings.Place, Replicas{voters.Region, voters.Replicas})

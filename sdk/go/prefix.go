@@ -1,8 +1,10 @@
 package latitude
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"sync"
 
 	pb "latitude.invalid/sdk/latitudepb"
 )
@@ -20,43 +22,72 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string, opts ...Option
 	}
 	o.keysOnly = true
 	strict := c.Keyspace(c.keyspace, Strict, Accept(), Timeout(o.timeout))
-	for unread := o.cursor(prefix); err == nil && !unread.isDone(); {
-		var results []Result
-		results, err = strict.deletePage(ctx, &unread)
-		for _, result := range results {
-			if result.Err == nil {
-				deleted++
-			}
-		}
+	deletion := prefixDeletion{client: strict, unread: o.cursor(prefix)}
+	err = deletion.run(ctx)
+	if deletion.deleted > 0 {
+		err = unfinished(err, fmt.Sprintf("%d keys are deleted", deletion.deleted))
 	}
-	if deleted > 0 {
-		err = unfinished(err, fmt.Sprintf("%d keys are deleted", deleted))
-	}
-	return deleted, err
+	return deletion.deleted, err
 }
 
-func (c *Client) deletePage(ctx context.Context, unread *cursor) ([]Result, error) {
-	reply, err := c.readPage(ctx, unread.request(batchWindow))
+// A prefixDeletion is the state of one call of DeletePrefix.
+type prefixDeletion struct {
+	client *Client
+	unread cursor
+	// remove suits the type of the keyspace. It is nil until a page has a key.
+	remove  func(key string, opts ...Option) Op
+	deleted uint64
+}
+
+// run reads the next page during the deletes, so a page costs one round trip.
+func (d *prefixDeletion) run(ctx context.Context) error {
+	rows, err := d.nextRows(ctx)
+	for err == nil && (len(rows) > 0 || !d.unread.isDone()) {
+		var next []*pb.Row
+		var readErr error
+		var ahead sync.WaitGroup
+		ahead.Go(func() { next, readErr = d.nextRows(ctx) })
+		err = d.deleteRows(ctx, rows)
+		ahead.Wait()
+		rows, err = next, cmp.Or(err, readErr)
+	}
+	return err
+}
+
+func (d *prefixDeletion) nextRows(ctx context.Context) ([]*pb.Row, error) {
+	if d.unread.isDone() {
+		return nil, nil
+	}
+	reply, err := d.client.readPage(ctx, d.unread.request(batchWindow))
 	if err != nil {
 		return nil, err
 	}
 	rows := reply.GetScan().GetRows()
-	unread.advance(reply.GetScan(), len(rows))
-	if len(rows) == 0 {
-		return nil, nil
-	}
-	first, err := c.run(ctx, OpGet(string(rows[0].Key)))
-	if err != nil {
-		return nil, err
-	}
-	remove := OpDelete
-	// A flag has no delete: it is absent when it is off.
-	if _, isFlag := first.GetGet().GetTyped().GetValue().(*pb.TypedValue_Flag); isFlag {
-		remove = OpDisable
+	d.unread.advance(reply.GetScan(), len(rows))
+	return rows, nil
+}
+
+func (d *prefixDeletion) deleteRows(ctx context.Context, rows []*pb.Row) error {
+	if d.remove == nil && len(rows) > 0 {
+		first, err := d.client.run(ctx, OpGet(string(rows[0].Key)))
+		if err != nil {
+			return err
+		}
+		d.remove = OpDelete
+		// A flag has no delete: it is absent when it is off.
+		if _, isFlag := first.GetGet().GetTyped().GetValue().(*pb.TypedValue_Flag); isFlag {
+			d.remove = OpDisable
+		}
 	}
 	ops := make([]Op, len(rows))
 	for i, row := range rows {
-		ops[i] = remove(string(row.Key))
+		ops[i] = d.remove(string(row.Key))
 	}
-	return c.Batch(ctx, ops)
+	results, err := d.client.Batch(ctx, ops)
+	for _, result := range results {
+		if result.Err == nil {
+			d.deleted++
+		}
+	}
+	return err
 }

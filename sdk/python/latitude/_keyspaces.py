@@ -31,6 +31,8 @@ class KeyspaceSettings(TypedDict, total=False):
     ranges: int
     place: Mapping[str, int]
     """The number of voters in each region. Leaders prefer the first."""
+    value_limit: int
+    """The maximum size of a value in bytes, up to 8 MiB. The default is 1 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +48,8 @@ class KeyspaceInfo:
     ranges: int
     place: Mapping[str, int] = field(default_factory=dict, compare=False)
     """The number of voters in each region. Empty: the cluster chooses."""
+    value_limit: int = field(default=0, compare=False)
+    """The maximum size of a value in bytes."""
 
 
 def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> admin.CreateKeyspaceRequest:
@@ -55,6 +59,9 @@ def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> adm
     if value_type not in get_args(ValueType):
         raise invalid(f"`type` must be one of {', '.join(get_args(ValueType))}")
     ttl, place = settings.get("default_ttl"), settings.get("place") or {}
+    value_limit = settings.get("value_limit")
+    if value_limit is not None and not (type(value_limit) is int and 0 < value_limit < 1 << 32):
+        raise invalid(f"`value_limit` must be a number of bytes from 1 to 8 MiB, not {value_limit!r}")
     return admin.CreateKeyspaceRequest(
         name=name,
         type=f"VALUE_TYPE_{value_type.upper()}",
@@ -64,6 +71,7 @@ def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> adm
         default_ttl_ms=0 if ttl is None else milliseconds(ttl, "default_ttl"),
         ranges=settings.get("ranges"),
         place=[admin.RegionReplicas(region=region, replicas=count) for region, count in place.items()],
+        value_len_max=value_limit,
     )
 
 
@@ -121,4 +129,5 @@ def _info(status: admin.KeyspaceStatus | admin.CreateKeyspaceRequest) -> Keyspac
         default_ttl=status.default_ttl_ms / 1000 or None,
         ranges=status.ranges,
         place={voters.region: voters.replicas for voters in status.place},
+        value_limit=status.value_len_max,
     )

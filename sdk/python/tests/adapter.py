@@ -67,7 +67,7 @@ def plain(result):
         case latitude.Leader():
             return fields("value", "fence")
         case latitude.KeyspaceInfo():
-            return fields("name", "type", "log_only")
+            return fields("name", "type", "log_only", "value_limit")
         case latitude.Entry():
             more = {"context": result.context.hex(), "expires": result.ttl is not None}
             return fields(*content, "exists", "version", "receipt", "snapshot") | more

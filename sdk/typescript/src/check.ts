@@ -14,7 +14,7 @@ const ROWS = ["after", "reverse", "keysOnly", "limit"];
 const AGGREGATE = [...QUERY, "sum", "min", "max", "top", "topBy"];
 const WATCH = [...LIMITS, "level", "initial", "position"];
 const LOCK = [...LIMITS, "ttlMs", "value", "keyspace", "ackReplicas"];
-const KEYSPACE = [...LIMITS, "type", "group", "logOnly", "defaultLevel", "defaultTtlMs", "ranges", "place"];
+const KEYSPACE = [...LIMITS, "type", "group", "logOnly", "defaultLevel", "defaultTtlMs", "ranges", "place", "valueLimit"];
 
 const APPLIED = {
   connect: [...DEFAULTS, "signal", "token", "maxInFlight"],

@@ -304,16 +304,24 @@ export class Client {
     const read = (scan: pb.Scan) =>
       this.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
     let deleted = 0;
+    let isFlag: boolean | undefined;
+    const deleteRows = async (rows: pb.Row[]) => {
+      if (!rows[0]) return;
+      isFlag ??= resultOf(await this.#execute(ops.get(rows[0].key), strict), "get").typed?.value.case === "flag";
+      // A flag has no delete: it is absent when it is off.
+      const results = await this.batch(rows.map(({ key }) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
+      const failures = results.filter((outcome) => outcome instanceof LatitudeError);
+      deleted += rows.length - failures.length;
+      if (failures[0]) throw failures.find(({ outcome }) => outcome === "unknown") ?? failures[0];
+    };
+    const unread = pages(read, select(prefix, { keysOnly: true }));
     try {
-      for await (const { result } of pages(read, select(prefix, { keysOnly: true }))) {
-        const keys = result.rows.map((row) => row.key);
-        if (!keys[0]) continue;
-        // A flag has no delete: it is absent when it is off.
-        const isFlag = resultOf(await this.#execute(ops.get(keys[0]), strict), "get").typed?.value.case === "flag";
-        const results = await this.batch(keys.map((key) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
-        const failures = results.filter((outcome) => outcome instanceof LatitudeError);
-        deleted += keys.length - failures.length;
-        if (failures[0]) throw failures.find(({ outcome }) => outcome === "unknown") ?? failures[0];
+      for (let page = await unread.next(); !page.done; ) {
+        // The next page is read during the deletes, so a page costs one round trip.
+        const [next, done] = await Promise.allSettled([unread.next(), deleteRows(page.value.result.rows)]);
+        if (done.status === "rejected") throw done.reason;
+        if (next.status === "rejected") throw next.reason;
+        page = next.value;
       }
     } catch (error) {
       throw deleted ? unfinished(error, `${deleted} keys are deleted`) : error;

@@ -2,7 +2,7 @@
 
 import { create, equals, fromBinary } from "@bufbuild/protobuf";
 
-import { level, milliseconds, serialize } from "./arguments.js";
+import { level, milliseconds, natural, serialize } from "./arguments.js";
 import { Backoff, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { Context } from "./call.js";
 import { encode, text } from "./data.js";
@@ -30,6 +30,8 @@ export interface KeyspaceInfo {
   defaultTtlMs: number | undefined;
   ranges: number;
   place: Record<string, number>;
+  /** The maximum size of a value in bytes. */
+  valueLimit: number;
 }
 
 /** The admin requests of one call. */
@@ -127,8 +129,9 @@ export class Keyspaces {
 }
 
 function createRequest(name: string, settings: KeyspaceSettings): Uint8Array {
-  const { type = "register", group = "", logOnly, defaultLevel, defaultTtlMs, ranges, place = {} } = settings;
+  const { type = "register", group = "", logOnly, defaultLevel, defaultTtlMs, ranges, place = {}, valueLimit } = settings;
   if (!TYPES.includes(type)) throw invalid(`the types are ${TYPES.join(", ")}`);
+  if (natural(valueLimit ?? 1, "valueLimit") < 1) throw invalid("`valueLimit` must be at least 1 byte");
   return serialize(pb.CreateKeyspaceRequestSchema, {
     name,
     type: TYPES.indexOf(type) + 1,
@@ -138,6 +141,7 @@ function createRequest(name: string, settings: KeyspaceSettings): Uint8Array {
     defaultTtlMs: defaultTtlMs === undefined ? 0n : BigInt(milliseconds(defaultTtlMs, "defaultTtlMs")),
     ranges,
     place: Object.entries(place).map(([region, replicas]) => ({ region, replicas })),
+    valueLenMax: valueLimit,
   });
 }
 
@@ -167,5 +171,6 @@ function info(raw: pb.KeyspaceStatus): KeyspaceInfo {
     defaultTtlMs: Number(raw.defaultTtlMs) || undefined,
     ranges: raw.ranges,
     place: Object.fromEntries(raw.place.map(({ region, replicas }) => [region, replicas])),
+    valueLimit: raw.valueLenMax,
   };
 }

@@ -165,4 +165,6 @@ export interface KeyspaceSettings {
   ranges?: number;
   /** The number of voters in each region. Leaders prefer the first one. */
   place?: Readonly<Record<string, number>>;
+  /** The maximum size of a value in bytes, up to 8 MiB. The default is 1 MiB. */
+  valueLimit?: number;
 }

@@ -72,6 +72,7 @@ function plain(result) {
     sum,
     existed: result.existed,
     log_only: result.logOnly,
+    value_limit: result.valueLimit,
     failed_condition: failedCondition,
     failed_bound: result.failedBound,
   };

@@ -82,7 +82,7 @@ func plain(result any) any {
 	case []latitude.KeyspaceInfo:
 		return plainEach(r)
 	case latitude.KeyspaceInfo:
-		return object{"name": r.Name, "type": r.Type, "log_only": r.LogOnly}
+		return object{"name": r.Name, "type": r.Type, "log_only": r.LogOnly, "value_limit": r.ValueLimit}
 	case *latitude.Leader:
 		if r == nil {
 			return nil

@@ -28,7 +28,7 @@ func (r request) options() []latitude.Option {
 	for name, value := range r {
 		switch name {
 		case "id", "op", "args", "session", "name", "keyspace", "wait", "per", "top_by", "handle",
-			"add", "put", "remove", "report", "type", "group", "log_only", "default_ttl", "survive":
+			"add", "put", "remove", "report", "type", "group", "log_only", "default_ttl", "value_limit", "survive":
 			continue
 		case "max_in_flight":
 			opts = append(opts, latitude.MaxInFlight(int(integer(value))))
@@ -58,10 +58,14 @@ func (r request) edit() latitude.Edit {
 }
 
 func (r request) settings() latitude.KeyspaceSettings {
-	return latitude.KeyspaceSettings{
+	settings := latitude.KeyspaceSettings{
 		Type: latitude.ValueType(r.text("type")), Group: r.text("group"),
 		LogOnly: r["log_only"] == true, DefaultTTL: secondsOr(0, r["default_ttl"]),
 	}
+	if limit := r["value_limit"]; limit != nil {
+		settings.ValueLimit = uint32(integer(limit))
+	}
+	return settings
 }
 
 func option(name string, value any) latitude.Option {
