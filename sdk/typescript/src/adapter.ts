@@ -1,0 +1,98 @@
+/** The connection and the TTLs of the adapters for frameworks. */
+
+import { milliseconds } from "./arguments.js";
+import { type Client, connect } from "./client.js";
+import { invalid, LatitudeError } from "./errors.js";
+import type { Level } from "./options.js";
+import { parse } from "./url.js";
+
+const TIMEOUT_MS = 2000;
+// The least time for creating the keyspace, whose range must elect a leader.
+const SETUP_MS = 15_000;
+// The longest TTL that a node accepts.
+const TTL_MS_MAX = 3650 * 86_400_000;
+
+export interface AdapterOptions {
+  /** As for `connect`. It can name the keyspace, which must not be `default`. */
+  url: string;
+  /** The timeout of each request. The default is 2 s. */
+  timeoutMs?: number;
+  /** The maximum size of a value in bytes, if the adapter creates the keyspace. The default is 1 MiB. */
+  valueLimit?: number;
+}
+
+interface Shared {
+  client: Promise<Client>;
+  users: Set<Database>;
+}
+
+// The clients of this process, by keyspace and URL.
+const clients = new Map<string, Shared>();
+
+/** An adapter's keyspace. It connects at the first call, so a site starts while the database is down. */
+export class Database {
+  readonly #url: string;
+  readonly #keyspace: string;
+  readonly #name: string;
+  readonly #defaults: { level: Level; timeoutMs: number };
+  readonly #valueLimit: number | undefined;
+
+  /** The URL overrides `keyspace`. Without `level`, the level is that of the URL, or else causal. */
+  constructor({ url, timeoutMs = TIMEOUT_MS, valueLimit }: AdapterOptions, keyspace: string, level?: Level) {
+    if (typeof url !== "string") throw invalid("the store needs the option `url`, such as latitude://127.0.0.1:7400");
+    const parsed = parse(url, undefined);
+    this.#url = url;
+    this.#keyspace = parsed.keyspace || keyspace;
+    if (this.#keyspace === "default") throw invalid("the store needs its own keyspace: name another one than `default`");
+    this.#name = `${this.#keyspace} ${url}`;
+    this.#defaults = { level: level ?? parsed.level ?? "causal", timeoutMs: milliseconds(timeoutMs, "timeoutMs") };
+    this.#valueLimit = valueLimit;
+  }
+
+  /** A handle with the client's own session. After a failure, the next call connects again. */
+  async open(): Promise<Client> {
+    const shared = clients.get(this.#name) ?? { client: this.#connect(), users: new Set() };
+    clients.set(this.#name, shared);
+    shared.users.add(this);
+    try {
+      return (await shared.client).keyspace(this.#keyspace, this.#defaults);
+    } catch (error) {
+      if (clients.get(this.#name) === shared) clients.delete(this.#name);
+      throw error;
+    }
+  }
+
+  /** Closes the client, unless another adapter uses it. */
+  async close(): Promise<void> {
+    const shared = clients.get(this.#name);
+    if (!shared?.users.delete(this) || shared.users.size) return;
+    clients.delete(this.#name);
+    (await shared.client.catch(() => undefined))?.close();
+  }
+
+  async #connect(): Promise<Client> {
+    const client = await connect(this.#url, { timeoutMs: this.#defaults.timeoutMs });
+    const timeoutMs = Math.max(this.#defaults.timeoutMs, SETUP_MS);
+    try {
+      await client.ensureKeyspace(this.#keyspace, { defaultLevel: "causal", valueLimit: this.#valueLimit, timeoutMs });
+      // The replicas of a new keyspace reject causal requests at first, possibly for longer than one timeout.
+      await client.session().keyspace(this.#keyspace).get("ready", { level: "causal", timeoutMs });
+    } catch (error) {
+      client.close();
+      throw error;
+    }
+    return client;
+  }
+}
+
+/** A TTL beyond the limit of the nodes means that the key never expires. */
+export function limitTtl(ttlMs: number | undefined): number | undefined {
+  return ttlMs !== undefined && ttlMs > TTL_MS_MAX ? undefined : ttlMs;
+}
+
+/** Throws the first error of a batch. */
+export function succeeded<T>(results: (T | LatitudeError)[]): T[] {
+  const failure = results.find((result) => result instanceof LatitudeError);
+  if (failure) throw failure;
+  return results as T[];
+}

@@ -1,0 +1,102 @@
+/**
+ * The requests for logins. All are causal, so they work in a region that is cut off.
+ *
+ * A login has the keys `ID/alive` and `ID/data`, and exists only while both do. Only `create` puts `ID/alive`. A save
+ * touches it, and a touch never undoes a delete. So a logout wins over any save in another region, even a later one.
+ */
+
+import { type Database, limitTtl, succeeded } from "../adapter.js";
+import { OF_THE_TOKEN } from "../call.js";
+import type { Client } from "../client.js";
+import { text } from "../data.js";
+import { LatitudeError } from "../errors.js";
+import * as ops from "../ops.js";
+import type { Written } from "../results.js";
+
+const alive = (id: string) => `${id}/alive`;
+const data = (id: string) => `${id}/data`;
+
+/** The logins as one session sees them. Its calls must not overlap. */
+export class Logins {
+  readonly #database: Database;
+  readonly #firstToken: string | undefined;
+  #session: Client | undefined;
+  /** The error for which the first session was given up. A login that is missing since then may exist elsewhere. */
+  #blocked: LatitudeError | undefined;
+
+  /** Without a token, it uses the client's own session. */
+  constructor(database: Database, token?: string) {
+    this.#database = database;
+    this.#firstToken = token;
+  }
+
+  get token(): string {
+    return this.#session?.token ?? this.#firstToken ?? "";
+  }
+
+  /** The id must be new. */
+  async create(id: string, value: string, ttlMs: number): Promise<void> {
+    const options = { ttlMs: limitTtl(ttlMs) };
+    const puts = [ops.put(alive(id), "", options), ops.put(data(id), value, options)];
+    await this.#run(async (db) => succeeded(await db.batch(puts)));
+  }
+
+  /** Undefined only if the login does not exist. If this region cannot know that, it fails. */
+  async load(id: string): Promise<string | undefined> {
+    try {
+      const [marker, stored] = await this.#run((db) => copyOf(db).getMany([alive(id), data(id)]));
+      if (marker?.exists && stored?.exists) return text(stored.value);
+      if (this.#blocked) throw this.#blocked;
+      return undefined;
+    } catch (error) {
+      // A logout may follow. It must not wait for a session that may be the cause.
+      this.#session = this.#session?.session();
+      throw error;
+    }
+  }
+
+  /** Writes nothing if the login has ended. */
+  async save(id: string, value: string, ttlMs: number): Promise<void> {
+    await this.#run(async (db) => {
+      const [touched] = succeeded(await db.batch([refresh(alive(id), ttlMs)])) as Written[];
+      if (touched?.applied) await db.put(data(id), value, { ttlMs: limitTtl(ttlMs) });
+      else if (this.#blocked) throw this.#blocked;
+    });
+  }
+
+  async extend(id: string, ttlMs: number): Promise<void> {
+    await this.#run(async (db) => succeeded(await copyOf(db).batch([refresh(alive(id), ttlMs), refresh(data(id), ttlMs)])));
+  }
+
+  /** It also ends a login that has not reached this region yet. */
+  async end(ids: string[]): Promise<void> {
+    const deletes = ids.flatMap((id) => [ops.delete(alive(id)), ops.delete(data(id))]);
+    await this.#run(async (db) => succeeded(await db.batch(deletes)));
+  }
+
+  /** If no node can serve the session, repeats the call once in a new one. */
+  async #run<T>(call: (db: Client) => Promise<T>): Promise<T> {
+    if (!this.#session) {
+      const db = await this.#database.open();
+      this.#session = this.#firstToken === undefined ? db : db.session(this.#firstToken);
+    }
+    try {
+      return await call(this.#session);
+    } catch (error) {
+      if (!(error instanceof LatitudeError && error.blocksSession) || error === this.#blocked) throw error;
+      // The token of another cluster promises no write of this one.
+      if (!OF_THE_TOKEN.includes(error.reason)) this.#blocked = error;
+      this.#session = this.#session.session();
+      return call(this.#session);
+    }
+  }
+}
+
+/** A copy keeps extensions and the writes of other users out of the token, where they could block the user. */
+function copyOf(db: Client): Client {
+  return db.session(db.token);
+}
+
+function refresh(key: string, ttlMs: number): ops.Operation {
+  return limitTtl(ttlMs) === undefined ? ops.persist(key) : ops.touch(key, ttlMs);
+}

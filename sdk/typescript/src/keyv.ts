@@ -1,0 +1,137 @@
+/** A store for Keyv. It does not import that package. */
+
+import { EventEmitter } from "node:events";
+
+import { type AdapterOptions, Database, limitTtl, succeeded } from "./adapter.js";
+import type { Client } from "./client.js";
+import { text } from "./data.js";
+import { invalid, LatitudeError } from "./errors.js";
+import { key as joinParts } from "./keys.js";
+import * as ops from "./ops.js";
+import type { Entry } from "./results.js";
+import { warn } from "./warn.js";
+
+export type KeyvLatitudeOptions = AdapterOptions;
+
+/** `ttl` is in milliseconds. */
+export interface KeyvLatitudeEntry {
+  key: string;
+  value: unknown;
+  ttl?: number;
+}
+
+/** Stores a cache in the keyspace `keyv`, at level causal. The URL can name another keyspace or level. */
+export class KeyvLatitude extends EventEmitter {
+  /** Keyv 5 offers `iterator` only for a dialect that it knows. */
+  readonly opts = { dialect: "etcd" };
+  readonly #database: Database;
+  #namespace: string | undefined;
+
+  constructor(options: string | KeyvLatitudeOptions) {
+    super();
+    this.#database = new Database(typeof options === "string" ? { url: options } : { ...options }, "keyv");
+  }
+
+  /** Keyv sets it. Each namespace has its own prefix. */
+  get namespace(): string | undefined {
+    return this.#namespace;
+  }
+
+  set namespace(namespace: string | undefined) {
+    if (this.#namespace !== undefined && this.#namespace !== namespace) {
+      warn("the namespace of a `KeyvLatitude` has changed, which hides its earlier keys: give each Keyv its own store");
+    }
+    this.#namespace = namespace;
+  }
+
+  async get<Value>(key: string): Promise<Value | undefined> {
+    try {
+      return (await this.getMany<Value>([key]))[0];
+    } catch (error) {
+      // Keyv reports the errors of all other calls, but turns this one into a silent miss.
+      if (this.listenerCount("error")) this.emit("error", error);
+      throw error;
+    }
+  }
+
+  async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
+    const stored = keys.map((key) => this.#prefix + key);
+    return (await read(await this.#database.open(), stored)).map(({ value }) => text(value) as Value | undefined);
+  }
+
+  /** A TTL of 0 or less deletes the key. A value that is too large deletes it too, and is an error. */
+  async set(key: string, value: unknown, ttl?: number): Promise<boolean> {
+    await this.setMany([{ key, value, ttl }]);
+    return true;
+  }
+
+  /** Keyv declares no result for this method, but returns it to its own caller as a list of booleans. */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any
+  async setMany(entries: KeyvLatitudeEntry[]): Promise<any> {
+    // A batch has no order, so only the last entry of a key is sent.
+    const latest = [...new Map(entries.map((entry) => [this.#prefix + entry.key, entry]))];
+    const writes = latest.map(([stored, entry]) => write(stored, entry));
+    const db = await this.#database.open();
+    const results = await db.batch(writes);
+    // The old value must not outlive the write that was meant to replace it.
+    const stale = latest.filter((_, index) => isTooLarge(results[index]));
+    succeeded(await db.batch(stale.map(([stored]) => ops.delete(stored))));
+    succeeded(results);
+    return entries.map(() => true);
+  }
+
+  /** Returns whether the key existed. */
+  async delete(key: string): Promise<boolean> {
+    return this.deleteMany([key]);
+  }
+
+  /** Returns whether all keys existed. */
+  async deleteMany(keys: string[]): Promise<boolean> {
+    const stored = keys.map((key) => this.#prefix + key);
+    const db = await this.#database.open();
+    const found = await read(db, stored);
+    // An absent key is deleted too, because a write from another region may be in flight.
+    succeeded(await db.batch(stored.map((key) => ops.delete(key))));
+    return found.every(({ exists }) => exists);
+  }
+
+  /** Deletes the keys of the namespace. It needs a quorum, and can miss the latest writes of other processes. */
+  async clear(): Promise<void> {
+    const prefix = this.#prefix;
+    await (await this.#database.open()).deletePrefix(prefix);
+  }
+
+  /** The keys of the namespace with their values, in key order. */
+  async *iterator<Value>(): AsyncGenerator<[key: string, value: Awaited<Value>], void> {
+    const prefix = this.#prefix;
+    for await (const { key, value } of (await this.#database.open()).scan(prefix)) {
+      yield [text(key.subarray(Buffer.byteLength(prefix))), text(value) as Awaited<Value>];
+    }
+  }
+
+  /** Closes the connection, unless another store uses it. A later call connects again. */
+  async disconnect(): Promise<void> {
+    await this.#database.close();
+  }
+
+  /** It is never empty, and never starts with the prefix of another namespace. */
+  get #prefix(): string {
+    return joinParts(this.#namespace ?? "");
+  }
+}
+
+export default KeyvLatitude;
+
+/** A batch, because `getMany` reads at most 128 keys. */
+async function read(db: Client, keys: string[]): Promise<Entry[]> {
+  return succeeded(await db.batch(keys.map((key) => ops.get(key)))) as Entry[];
+}
+
+function write(key: string, { value, ttl }: KeyvLatitudeEntry): ops.Operation {
+  if (typeof value !== "string") throw invalid("the store needs values as text: give Keyv a `serialize` that returns a string");
+  return typeof ttl === "number" && ttl <= 0 ? ops.delete(key) : ops.put(key, value, { ttlMs: limitTtl(ttl ?? undefined) });
+}
+
+function isTooLarge(result: unknown): boolean {
+  return result instanceof LatitudeError && result.reason === "VALUE_TOO_LARGE";
+}

@@ -1,0 +1,79 @@
+// Keyv's own suite, and tests of the cases that it lacks. The node starts from LATITUDE_BIN.
+
+import { once } from "node:events";
+import { createServer } from "node:net";
+
+import keyvTestSuite, { keyvIteratorTests } from "@keyv/test-suite";
+import Keyv from "keyv";
+import { connect, text } from "latitude";
+import { KeyvLatitude } from "latitude/keyv";
+import * as testing from "latitude/testing";
+import * as vitest from "vitest";
+
+const { afterAll, describe, expect, test, vi } = vitest;
+const [DAY_MS, timeoutMs] = [86_400_000, 60_000];
+vi.setConfig({ testTimeout: 4 * timeoutMs, hookTimeout: 4 * timeoutMs });
+
+const node = await testing.node();
+const stores = [];
+const makeStore = () => stores[stores.push(new KeyvLatitude({ url: node.url, timeoutMs, valueLimit: 1000 })) - 1];
+const open = (options) => new Keyv({ store: makeStore(), throwOnErrors: true, ...options });
+const db = await connect(`${node.url}/keyv`, { timeoutMs });
+afterAll(async () => {
+  db.close();
+  await Promise.all(stores.map((store) => store.disconnect()));
+  await node.stop();
+});
+
+// Some of its tests must read a key within a TTL of one second, and others leave a write in flight.
+describe("Keyv's suite", { retry: 3 }, () => {
+  keyvTestSuite(vitest, Keyv, makeStore);
+  keyvIteratorTests(vitest, Keyv, makeStore);
+});
+
+test("the calls for many keys take more than one batch, and the last write of a key wins", async () => {
+  const [keyv, keys] = [open({ namespace: "many" }), Array.from({ length: 300 }, (_, index) => `é${index}`)];
+  const entries = [{ key: keys[0], value: "lost" }, ...keys.map((key) => ({ key, value: key }))];
+  expect(await keyv.setMany(entries)).toEqual(entries.map(() => true));
+  expect(await keyv.getMany([...keys, "none"])).toEqual([...keys, undefined]);
+  expect([await keyv.deleteMany(keys), await keyv.deleteMany(keys)]).toEqual([true, false]);
+});
+
+test("a key expires only with a TTL that the nodes accept, and one of 0 or less deletes it", async () => {
+  const store = makeStore();
+  for (const [ttl, expires] of [[3650 * DAY_MS, true], [3650 * DAY_MS + 1, false], [undefined, false], [Infinity, false]]) {
+    await store.set("ttl", "v", ttl);
+    const entry = await db.get("/ttl");
+    expect([text(entry.value), entry.ttlMs !== undefined]).toEqual(["v", expires]);
+  }
+  for (const ttl of [0, -1]) {
+    await store.set("ttl", "v");
+    await store.set("ttl", "w", ttl);
+    expect(await store.get("ttl")).toBeUndefined();
+  }
+});
+
+test("a value that is too large is an error, and removes the old one", async () => {
+  const keyv = open({ namespace: "large" });
+  await keyv.set("k", "old");
+  await expect(keyv.set("k", "x".repeat(1000))).rejects.toMatchObject({ reason: "VALUE_TOO_LARGE" });
+  expect(await keyv.get("k")).toBeUndefined();
+});
+
+test("namespaces are separate, even with a common start or without Keyv's prefix", async () => {
+  const all = ["a", "a:b", "a/b", undefined].map((namespace) => open({ namespace, useKeyPrefix: false }));
+  for (const [index, keyv] of all.entries()) await keyv.set("k", index);
+  await all[0].clear();
+  await all[3].clear();
+  expect(await Promise.all(all.map((keyv) => keyv.get("k")))).toEqual([undefined, 1, 2, undefined]);
+});
+
+test("a read during an outage is reported", async () => {
+  const server = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const keyv = new Keyv(new KeyvLatitude({ url: `latitude://127.0.0.1:${server.address().port}`, timeoutMs: 200 }));
+  const errors = [];
+  keyv.on("error", (error) => errors.push(error.name));
+  expect([await keyv.get("k"), errors]).toEqual([undefined, ["LatitudeError"]]);
+  server.close();
+});
