@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from . import _detour, _fork
 from ._link import PATIENCE_SECONDS, Link
 from ._nodes import Nodes
+from ._owner import Owner
 from ._retries import backoff
 from ._session import Session
 from ._wait import Waiter, Waiters, now
@@ -61,6 +62,8 @@ class Context:
     is_urgent: bool = False
     # Its commands merge tokens from the detour, so they stay at home.
     is_merging: bool = False
+    # Keeps the client open.
+    owner: Owner | None = None
 
     async def sleep(self, seconds: float) -> None:
         await self.waiters().wait(seconds)

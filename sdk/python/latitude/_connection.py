@@ -14,7 +14,7 @@ import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
-from . import _background, _fork, _gevent, _wait
+from . import _background, _fork, _gevent, _janitor, _wait
 from ._url import Url
 from .errors import unreachable
 from .v1 import types_pb2 as types
@@ -36,19 +36,23 @@ _threads: set[threading.Thread] = set()
 
 
 class Stream:
-    """Cancels one streaming call, and leaves its connection open."""
+    """Cancels one streaming call, and leaves its connection open.
+
+    A tracer, such as OpenTelemetry's, may wrap the call in a generator without `cancel`. The reader then drops the call
+    at its next reply, which cancels it too.
+    """
 
     def __init__(self) -> None:
-        self._is_cancelled = False
+        self.is_cancelled = False
         self._call: grpc.Call | None = None
 
     def attach(self, call: grpc.Call | None) -> None:
-        self._call = call
-        if call is not None and self._is_cancelled:
-            call.cancel()
+        self._call = call if hasattr(call, "cancel") else None
+        if self.is_cancelled:
+            self.cancel()
 
     def cancel(self) -> None:
-        self._is_cancelled = True
+        self.is_cancelled = True
         if call := self._call:
             call.cancel()
 
@@ -66,6 +70,7 @@ class Connection:
             else:
                 self._channel = grpc.secure_channel(target, url.tls.credentials(), _OPTIONS)
             _open.add(self)
+            _janitor.start()
 
     def unary(self, method: str, request: bytes, seconds: float, done: Callable[[Outcome], None]) -> None:
         """Passes the reply or the failure to `done`."""
@@ -99,6 +104,8 @@ class Connection:
                 stream.attach(replies)
                 for reply in replies:
                     receive(reply)
+                    if stream.is_cancelled:
+                        break
                 failure = unreachable(f"{self.address} has ended the stream", was_sent=True)
             except (grpc.RpcError, ValueError, DecodeError) as error:
                 failure = self._failure(error)
@@ -119,6 +126,8 @@ class Connection:
         with _opening:
             if self in _open:
                 _open.remove(self)
+                if not _open:
+                    _janitor.stop()
                 start_thread(self._channel.close)
 
     def _failure(self, error: Exception) -> types.Error:

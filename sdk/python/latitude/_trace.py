@@ -91,8 +91,9 @@ class Request:
         yield "latitude.retries", max(self._attempts - 1, 0)
         if self._link:
             host, _, port = self._link.connection.address.rpartition(":")
-            yield "server.address", host.strip("[]")
-            yield "server.port", int(port)
+            for prefix in "server", "network.peer":
+                yield f"{prefix}.address", host.strip("[]")
+                yield f"{prefix}.port", int(port)
             yield "latitude.node", receipt.node if receipt else self._link.node
         # After the fallback of a write, the receipt knows only the weaker level.
         if asked := receipt.level_asked if receipt and not self._command.level else self._level_asked:

@@ -6,7 +6,7 @@ import threading
 from collections import deque
 from typing import Any, Self
 
-from . import _position
+from . import _janitor, _position
 from ._call import NODE_FAULTS, OVERLOAD, Context
 from ._connection import Outcome, start_thread
 from ._link import Link
@@ -61,7 +61,7 @@ class _Frames:
     def close(self) -> None:
         if not self.is_closed:
             self._is_cancelled = True
-            # The garbage collector may run this in a thread that holds a lock of gRPC or of the pool.
+            # A fork must wait for any thread that is inside gRPC.
             start_thread(self._cancel)
 
     def _cancel(self) -> None:
@@ -165,9 +165,8 @@ class Watch:
         self._disconnect()
 
     def __del__(self) -> None:
-        # Closing starts a thread, which would never run while the interpreter exits.
-        if not sys.is_finalizing():
-            self._disconnect()
+        if not sys.is_finalizing() and (frames := self._frames):
+            _janitor.submit(frames.close)
 
     def __aiter__(self) -> Self:
         return self

@@ -18,6 +18,7 @@ from ._lock import Guard
 from ._nodes import Nodes
 from ._observer import Observer
 from ._options import Defaults, Options, check, check_defaults, listed
+from ._owner import Owner
 from ._scan import Scan
 from ._session import Session
 from ._span import Span
@@ -83,7 +84,7 @@ class Client:
         _options.level(options.get("level"))
         earlier_threads = threading.enumerate()
         nodes = Nodes(url, max_in_flight, milliseconds(options["timeout"], "timeout") / 1000)
-        client = cls(Context(nodes, Session(resets=True), waiters), url.keyspace, options)
+        client = cls(Context(nodes, Session(resets=True), waiters, owner=Owner(nodes)), url.keyspace, options)
         try:
             await client._context.join([], client._deadline({}))
         except BaseException:
@@ -297,12 +298,18 @@ class Client:
             raise invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
         strict = self.keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
         unread, deleted = Scan(Span.select(prefix, b"", None), keys_only=True), 0
+        is_flag: bool | None = None
+        ahead: Call | None = None
         try:
-            while not unread.is_done:
-                page = (await strict._execute(pb.Command(scan=unread.request(_BATCH_WINDOW)), {})).scan
+            ahead = await strict._request_page(unread)
+            while ahead:
+                page = (await ahead.result()).scan
                 unread = unread.rest(page, len(page.rows))
+                # The next page is read during the deletes, so a page costs one round trip.
+                ahead = await strict._request_page(unread)
+                if is_flag is None and page.rows:
+                    is_flag = (await strict.get(page.rows[0].key)).raw.typed.HasField("flag")
                 # A flag has no delete: it is absent when it is off.
-                is_flag = page.rows and (await strict.get(page.rows[0].key)).raw.typed.HasField("flag")
                 results = await strict.batch((ops.disable if is_flag else ops.delete)(row.key) for row in page.rows)
                 failures = [result for result in results if isinstance(result, LatitudeError)]
                 deleted += len(results) - len(failures)
@@ -312,6 +319,9 @@ class Client:
             if deleted:
                 raise UnknownOutcomeError(error.reason, f"after {deleted} deleted keys: {error.message}") from None
             raise
+        finally:
+            if ahead:
+                ahead.cancel()
         return deleted
 
     async def compare_and_set(
@@ -595,6 +605,15 @@ class Client:
         if needs and not reply.get_part.found.HasField(needs):
             raise LatitudeError("TYPE_MISMATCH", f"`{call}` needs a keyspace of the type {needs}")
         return part(read.key, reply)
+
+    async def _request_page(self, unread: Scan) -> Call | None:
+        """Sends the scan for one batch of rows, unless none is left. The caller must end the call."""
+        if unread.is_done:
+            return None
+        command = self._complete(pb.Command(scan=unread.request(_BATCH_WINDOW)), {})
+        call = Call(self._context, command, self._deadline({}))
+        await call.send()
+        return call
 
     async def _read_page(self, command: pb.Command, given: Defaults) -> pb.Reply:
         reply = await self._execute(command, given)

@@ -3,12 +3,16 @@
 import contextlib
 import os
 import subprocess
+import threading
+import time
 import unittest
+import urllib.request
 from asyncio import CancelledError
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
+from opentelemetry.instrumentation.grpc import GrpcInstrumentorClient
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider, sampling
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -55,6 +59,29 @@ class Traces(unittest.IsolatedAsyncioTestCase):
         command = [os.environ["LATITUDE_BIN"], "admin", *words, "--to", self.node.address]
         return subprocess.check_output(command, text=True)
 
+    def open_watches(self) -> int:
+        with urllib.request.urlopen(f"http://{self.node.address}/metrics") as metrics:
+            return next(int(line.split()[1]) for line in metrics if line.startswith(b"latitude_watches "))
+
+    def test_watches_close_under_the_instrumentation_of_grpc(self) -> None:
+        instrumentor = GrpcInstrumentorClient()  # type: ignore[no-untyped-call]
+        instrumentor.instrument()
+        self.addCleanup(instrumentor.uninstrument)
+        failed = self.enterContext(patch.object(threading, "excepthook"))
+        # This watch keeps the shared connection open.
+        with self.plain.watch("job/") as kept:
+            for number in range(3):
+                with self.plain.watch_key(f"job/{number}") as watch:
+                    self.plain.put(f"job/{number}", "done")
+                    self.assertTrue(watch.next(60))
+            deadline = time.monotonic() + 60
+            while self.open_watches() > 1:
+                failed.assert_not_called()
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.05)
+            self.assertTrue(kept.next(60))
+        failed.assert_not_called()
+
     def test_a_request_has_its_levels_node_retries_and_stages(self) -> None:
         self.plain.create_keyspace("likes", "counter")
         with self.expect("put default, delete likes, take default, lock locks, unlock locks"):
@@ -66,7 +93,8 @@ class Traces(unittest.IsolatedAsyncioTestCase):
         put, delete = self.attributes("put default"), self.attributes("delete likes")
         expected = {"db.system.name": "latitude", "db.namespace": "default", "db.operation.name": "put"}
         self.assertEqual(put, put | expected | {"latitude.node": 1, "latitude.level.asked": "strict"})
-        self.assertEqual(f"{put['server.address']}:{put['server.port']}", self.node.address)
+        for prefix in "server", "network.peer":
+            self.assertEqual(f"{put[prefix + '.address']}:{put[prefix + '.port']}", self.node.address)
         self.assertEqual(put["latitude.stage.other_us"] / 1e6, stages["other"])
         self.assertEqual(self.spans[0].kind, SpanKind.CLIENT)
         self.assertEqual((delete["latitude.level.asked"], delete["latitude.level.given"]), ("causal", "strict"))

@@ -27,6 +27,7 @@ async fn python_passes_its_own_tests_and_runs_under_web_servers() -> Result<()> 
         anyhow::Ok(command)
     };
     run(python("native.py")?.arg(binary()?)).await?;
+    run(&mut python("lifetime.py")?).await?;
     run(python("servers.py")?.env("PYTHONPATH", project.join("servers"))).await?;
     node.stop().await?;
     dir.discard();
