@@ -72,6 +72,7 @@ func (s span) record(result *tracing.Result) {
 	if host, digits, err := net.SplitHostPort(result.Address); err == nil {
 		port, _ := strconv.Atoi(digits) // The client has connected to this port.
 		s.SetAttributes(attribute.String("server.address", host), attribute.Int("server.port", port))
+		s.SetAttributes(attribute.String("network.peer.address", host), attribute.Int("network.peer.port", port))
 		s.SetAttributes(attribute.Int64("latitude.node", int64(result.Node)))
 	}
 	s.setKnown("latitude.level.asked", result.LevelAsked)

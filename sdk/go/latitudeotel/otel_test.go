@@ -56,6 +56,7 @@ func (s scene) requests(t *testing.T) {
 	equal(t, values(put, "db.system.name", "db.namespace", "db.operation.name"), "latitude:default:put")
 	equal(t, values(put, "latitude.node", "latitude.level.asked"), "1:strict")
 	equal(t, values(put, "server.address", "server.port"), s.node.Address)
+	equal(t, values(put, "network.peer.address", "network.peer.port"), s.node.Address)
 	equal(t, values(put, "latitude.stage.other_us"), fmt.Sprint(written.Receipt.Stages()["other"].Microseconds()))
 	equal(t, values(deleted, "latitude.level.asked", "latitude.level.given"), "causal:strict")
 	equal(t, values(deleted, "latitude.retries") != "0", true)

@@ -52,6 +52,9 @@ def milliseconds(seconds: Seconds, name: str) -> int:
     """A positive time, rounded up."""
     if isinstance(seconds, timedelta):
         seconds = seconds.total_seconds()
+    if not isinstance(seconds, str) and 1e9 <= seconds < math.inf:
+        cause = f"`{name}` is too long: {seconds!r} looks like a Unix time"
+        raise invalid(f"{cause}, so pass the seconds until then, as in `expires_at - time.time()`")
     if isinstance(seconds, str) or not 0 < seconds < 1e9:
         raise invalid(f"`{name}` must be a positive number of seconds or a timedelta, not {seconds!r}")
     return math.ceil(seconds * 1000)

@@ -40,6 +40,10 @@ class Calls(unittest.TestCase):
         with self.db.lock("buffer", ttl=HOUR, wait=HOUR), self.db.watch_key("buffer") as watch:
             self.assertIsNone(watch.next(timedelta(milliseconds=1)))
 
+    def test_a_unix_time_as_a_ttl_is_named_as_the_cause(self) -> None:
+        self.assertRaisesRegex(latitude.LatitudeError, "looks like a Unix time", self.db.put, "k", "v", ttl=1.8e9)
+        self.assertRaisesRegex(latitude.LatitudeError, "must be a positive", self.db.put, "k", "v", ttl=-1)
+
     def test_results_print_on_one_line(self) -> None:
         written = self.db.put("short", "a\nb"), self.db.put("long", "v" * 1000)
         self.assertNotIn("\n", repr(written))

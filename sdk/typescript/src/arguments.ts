@@ -25,6 +25,9 @@ export function level(name: string | undefined): Level {
 }
 
 export function milliseconds(ms: number, name: string): number {
+  if (ms >= 1e12 && ms < Infinity) {
+    throw invalid(`\`${name}\` is too long: ${ms} looks like a Unix time, so pass \`expiresAt - Date.now()\``);
+  }
   if (!(ms > 0 && ms < 1e12)) throw invalid(`\`${name}\` must be a positive number of milliseconds, not ${ms}`);
   return Math.ceil(ms);
 }

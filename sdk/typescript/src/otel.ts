@@ -60,9 +60,12 @@ class Request implements RequestSpan {
     if (!this.isRecording) return;
     this.#lastLevel = level;
     const colon = address.lastIndexOf(":");
+    const [host, port] = [address.slice(0, colon).replace(/^\[|]$/g, ""), Number(address.slice(colon + 1))];
     this.#span.setAttributes({
-      "server.address": address.slice(0, colon).replace(/^\[|]$/g, ""),
-      "server.port": Number(address.slice(colon + 1)),
+      "server.address": host,
+      "server.port": port,
+      "network.peer.address": host,
+      "network.peer.port": port,
       "latitude.node": node,
       "latitude.retries": this.#attempts++,
     });

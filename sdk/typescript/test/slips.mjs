@@ -173,6 +173,10 @@ test("the options that version 0.2.0 ignored only warn", async () => {
   warned(/`signal`/);
 });
 
+test("a Unix time as a TTL is named as the cause", async () => {
+  await assert.rejects(async () => db.put("k", "v", { ttlMs: Date.now() + 1000 }), /looks like a Unix time/);
+});
+
 test("an option that would change the data is rejected, and so is a misspelt one", async () => {
   for (const name of ["ttl", "ttlSeconds", "expiresIn", "least", "ifAbsent", "keyspace"]) {
     assert.throws(() => ops.put("never", "v", { [name]: 1 }), /has no option/);

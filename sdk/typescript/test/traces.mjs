@@ -51,6 +51,7 @@ test("a request has its levels, node, retries and stages", async () => {
   const expected = { "db.system.name": "latitude", "db.namespace": "default", "db.operation.name": "put" };
   assert.deepEqual(put, { ...put, ...expected, "latitude.node": 1, "latitude.level.asked": "strict" });
   assert.equal(`${put["server.address"]}:${put["server.port"]}`, node.address);
+  assert.equal(`${put["network.peer.address"]}:${put["network.peer.port"]}`, node.address);
   assert.equal(put["latitude.stage.other_us"] / 1000, written.receipt.stagesMs.other);
   assert.equal(spans[0].kind, SpanKind.CLIENT);
   assert.deepEqual([deleted["latitude.level.asked"], deleted["latitude.level.given"]], ["causal", "strict"]);
