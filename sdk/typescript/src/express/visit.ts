@@ -10,10 +10,15 @@ import session, { type Cookie, type SessionData, type SessionOptions } from "exp
 
 import type { Database } from "../adapter.js";
 import { real } from "../wait.js";
+import { warn } from "../warn.js";
 import { Logins } from "./logins.js";
 import { afterHeaders, beforeEnd } from "./response.js";
 import { type Callback, LoginStore, report } from "./store.js";
 import { sign, verifiedToken } from "./token-cookie.js";
+
+const LATE_SAVE =
+  "a session was saved after the headers, so another region may miss the change: " +
+  "wait for `req.session.save` before you stream, and add middleware such as `compression` before that of the store";
 
 /** The settings of a middleware. */
 export interface Site {
@@ -110,7 +115,11 @@ export class Visit extends LoginStore {
     const savesUnchanged = req.sessionID === this.#sentId ? resave : saveUninitialized;
     if (!savesUnchanged || this.#loadError) this.#clean = stateOf(req.sessionID, req.session);
     beforeEnd(res, next, {
-      prepare: () => (this.#queued || this.#logoutError || this.#isUnset() || this.#isDirty() ? this.#finish() : undefined),
+      prepare: () => {
+        const isDirty = this.#isDirty();
+        if (isDirty && res.headersSent) warn(LATE_SAVE);
+        return isDirty || this.#queued || this.#logoutError || this.#isUnset() ? this.#finish() : undefined;
+      },
       end: (end, hasFailed) => {
         // Without a session, express-session neither saves nor sets its cookie.
         if (hasFailed) delete (req as Partial<Request>).session;

@@ -223,6 +223,16 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
     }
   });
 
+  test("a change after the headers is saved, with a warning", async () => {
+    const warnings = [];
+    process.on("warning", ({ message }) => warnings.push(message));
+    const late = await open({}, (app) => app.get("/late", (req, res) => ((req.session.user = "bob"), res.writeHead(200).end("ok"))));
+    const user = await loggedIn(late);
+    await user.sees(late, "/late", "ok");
+    await user.sees(late, "/", "bob");
+    assert.match(warnings.join(), /saved after the headers/);
+  });
+
   test("a response that waits for its save is already sent for later handlers", async () => {
     const careless = await open({}, (app) => {
       app.use((req, res, next) => ((req.session.note = 1), res.send("first"), next()));
