@@ -1,10 +1,11 @@
-//! How long admin calls wait. The client's timeout is 10 s.
+//! How long admin calls wait, and which are repeated. The client's timeout is 10 s.
 
 use std::time::Duration;
 
 use latitude_client::{Error, Reason};
 use latitude_rpc::status_from_error;
 use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
 
 use crate::support::{Cluster, address};
 
@@ -46,5 +47,21 @@ async fn a_read_backs_off_until_its_timeout_under_overload_or_without_a_quorum()
         assert_eq!(cluster.client().admin().keyspaces().await.unwrap_err().reason, reason);
         assert!((8..11).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
         assert!(cluster.take_admin_calls().len() <= 3 * 14);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_the_error_of_a_proxy_only_safe_calls_are_repeated() {
+    for code in
+        [Code::Internal, Code::PermissionDenied, Code::Unimplemented, Code::DeadlineExceeded]
+    {
+        let cluster = Cluster::start().await;
+        let admin = cluster.client().admin();
+        cluster.fail_admin(1, Status::new(code, "from a proxy"));
+        let error = admin.drop_keyspace("zones").await.unwrap_err();
+        assert!(error.reason == Reason::Unreachable && error.may_have_applied(), "{error}");
+        assert_eq!(cluster.take_admin_calls(), [(1, "drop_keyspace")]);
+        assert_eq!(admin.status().await.unwrap().node, 2);
+        admin.pause_rebalancer(true).await.unwrap();
     }
 }

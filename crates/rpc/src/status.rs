@@ -138,13 +138,24 @@ pub fn error_from_status(status: &Status) -> Error {
                 "no reply arrived before the deadline",
             );
         }
-        Code::Unavailable | Code::Unknown | Code::Cancelled => Reason::Unreachable,
-        Code::DeadlineExceeded => Reason::DeadlineExceeded,
         Code::ResourceExhausted => Reason::TooManyRequests,
         Code::InvalidArgument | Code::OutOfRange => Reason::Malformed,
-        _ => Reason::Internal,
+        // A proxy may use any code, and the library reports a reset stream or an error page as `Internal`.
+        _ => Reason::Unreachable,
     };
-    Error::unknown(reason, with_causes(status))
+    Error::unknown(reason, describe(status))
+}
+
+/// The message for a status without our details.
+fn describe(status: &Status) -> String {
+    // The library decodes an error page as a message, and complains about its first byte.
+    if let Some((_, http)) = status.message().split_once("while receiving response with status: ") {
+        return format!("the reply is not gRPC, and has the HTTP status {http}");
+    }
+    match with_causes(status) {
+        message if message.is_empty() => format!("the reply has the gRPC code {:?}", status.code()),
+        message => message,
+    }
 }
 
 /// The causes that the gRPC library attached to its own status.
@@ -246,12 +257,12 @@ mod tests {
     }
 
     #[test]
-    fn a_status_without_our_detail_may_have_applied() {
-        for code in 1..=16 {
-            assert!(
-                error_from_status(&Status::new(Code::from(code), "made elsewhere"))
-                    .may_have_applied()
-            );
+    fn a_status_without_our_detail_may_have_applied_and_is_retried() {
+        for code in (1..=16).map(Code::from) {
+            let error = error_from_status(&Status::new(code, ""));
+            assert!(error.may_have_applied() && !error.message.is_empty(), "{code:?}: {error}");
+            let is_malformed = matches!(code, Code::InvalidArgument | Code::OutOfRange);
+            assert_eq!(error.is_retryable(), !is_malformed, "{code:?}: {error}");
         }
     }
 }
