@@ -1,5 +1,6 @@
 //! Links to nodes, routes, write ids and timing. This layer knows no client or keyspace handle.
 
+pub(crate) mod addresses;
 pub(crate) mod connection;
 pub(crate) mod distance;
 pub(crate) mod feature;

@@ -1,4 +1,4 @@
-//! Seeds that are far away, or that are load balancers.
+//! Seeds that are far away, that are load balancers, or that stand for several machines.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use latitude_client::{Client, Error, Level, Rate, Reason};
 use latitude_rpc::net::{Connection, Incoming, Net};
 use latitude_rpc::status_from_error;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{Act, Cluster, MemoryNet, NODES, address};
 
@@ -66,6 +66,97 @@ async fn behind_a_balancer_a_client_leaves_a_node_that_cannot_serve() {
         cluster.fail_admin(2, status_from_error(&error));
         assert_eq!(client.admin().status().await.unwrap().node, 3);
     }
+}
+
+const NAME: &str = "db:7400";
+
+/// A network in which only a name for all nodes is reachable. The first node is near, and the others are not.
+struct OneName {
+    net: Arc<MemoryNet>,
+    /// Whether the near node has an untrusted certificate, and the other addresses drop packets.
+    is_untrusted: bool,
+}
+
+impl OneName {
+    fn client(cluster: &Cluster, is_untrusted: bool) -> Client {
+        let net = Arc::new(Self { net: Arc::clone(&cluster.net), is_untrusted });
+        Client::builder().seeds([NAME]).net(net).random_seed(1).build()
+    }
+}
+
+impl Net for OneName {
+    fn dial(&self, _: &str) -> BoxFuture<'static, io::Result<Connection>> {
+        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+    }
+
+    fn resolve(&self, to: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        let addresses = if to == NAME { NODES.map(address).to_vec() } else { vec![to.to_owned()] };
+        Box::pin(async { Ok(addresses) })
+    }
+
+    fn dial_resolved(
+        &self,
+        to: &str,
+        resolved: &str,
+    ) -> BoxFuture<'static, io::Result<Connection>> {
+        if to != NAME {
+            return self.dial(to);
+        }
+        let (net, resolved, is_untrusted) =
+            (Arc::clone(&self.net), resolved.to_owned(), self.is_untrusted);
+        Box::pin(async move {
+            match (resolved == address(1), is_untrusted) {
+                (true, true) => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::PermissionDenied,
+                        "unknown authority",
+                    ));
+                }
+                (true, false) => {}
+                (false, true) => sleep(120 * SECOND).await,
+                (false, false) => sleep(SECOND / 4).await,
+            }
+            net.dial(&resolved).await
+        })
+    }
+
+    fn listen(&self, at: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>> {
+        self.net.listen(at)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hanging_machine_costs_a_new_client_of_its_name_one_attempt() {
+    let cluster = Cluster::start().await;
+    cluster.net.hold(&address(1));
+    cluster.set_leader(2);
+    let began = Instant::now();
+    assert_eq!(OneName::client(&cluster, false).admin().status().await.unwrap().node, 2);
+    assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+    let answer = OneName::client(&cluster, false).keyspace("zones").put("a", "1").await.unwrap();
+    assert!(answer.latency < 2 * SECOND, "{:?}", answer.latency);
+
+    cluster.net.hold(&address(2));
+    assert_eq!(OneName::client(&cluster, false).admin().status().await.unwrap().node, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_returns_to_a_machine_that_has_hung_if_its_name_has_no_other() {
+    let cluster = Cluster::start().await;
+    cluster.net.hold(&address(1));
+    let admin = OneName::client(&cluster, false).admin();
+    assert_eq!(admin.status().await.unwrap().node, 2);
+    cluster.net.release(&address(1));
+    (2..=3).for_each(|node| cluster.net.refuse(&address(node)));
+    sleep(SECOND).await;
+    assert_eq!(admin.status().await.unwrap().node, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_addresses_do_not_hide_the_certificate_error_of_their_name() {
+    let cluster = Cluster::start().await;
+    let error = OneName::client(&cluster, true).admin().status().await.unwrap_err();
+    assert!(error.message.contains("unknown authority"), "{error}");
 }
 
 /// A network in which a connection takes 2 s to open, as TCP and TLS do over a very long distance.

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-pub use self::dial::{connect, staggered};
+pub use self::dial::{STAGGER, connect, first_connected, staggered};
 use self::progress::Watchdog;
 pub use self::progress::{Progress, SILENCE_TIMEOUT};
 

@@ -23,6 +23,7 @@ use crate::api::keyspace::Keyspace;
 use crate::api::refresh::NodePoller;
 use crate::api::run::{Budget, RetryBudget};
 use crate::model::session::Session;
+use crate::net::addresses::Addresses;
 use crate::net::connection::OwnCluster;
 use crate::net::distance::Distance;
 use crate::net::ids::{Ids, system_rng};
@@ -363,6 +364,7 @@ impl Builder {
                 credentials: self.credentials,
                 cluster: OwnCluster::default(),
                 distance: Distance::default(),
+                addresses: Addresses::default(),
                 timeout: self.timeout,
                 in_flight_max: self.in_flight_max,
             },

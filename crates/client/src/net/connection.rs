@@ -16,6 +16,7 @@ use latitude_types::{Error, NodeId, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::net::addresses::Addresses;
 use crate::net::transport::{Channel, Transport};
 
 /// A connection to one address, opened by its first call. Cheap to clone.
@@ -23,6 +24,7 @@ use crate::net::transport::{Channel, Transport};
 pub(crate) struct Connection {
     channel: Channel,
     open_timeout: Duration,
+    addresses: Addresses,
     traffic: net::Progress,
     state: Arc<Mutex<State>>,
 }
@@ -33,6 +35,8 @@ struct State {
     dialed_at: Option<Instant>,
     /// Set by the first successful dial. It has no strong references once the socket is closed.
     socket: Option<Weak<()>>,
+    /// The address of that socket, if the name has several.
+    chosen: Option<String>,
     /// Whether the channel tried to replace that socket.
     redialed: bool,
     /// The node at the other end, once it has passed the check.
@@ -46,11 +50,13 @@ impl Connection {
         let (state, traffic) = (Arc::default(), net::Progress::default());
         let dialer = Dialer {
             net: Arc::clone(&transport.net),
+            addresses: transport.addresses.clone(),
             state: Arc::clone(&state),
             traffic: traffic.clone(),
         };
         let channel = transport.channel(Arc::new(dialer), address)?;
-        Ok(Self { channel, open_timeout: transport.open_timeout(), traffic, state })
+        let (open_timeout, addresses) = (transport.open_timeout(), transport.addresses.clone());
+        Ok(Self { channel, open_timeout, addresses, traffic, state })
     }
 
     pub(crate) fn channel(&self) -> Channel {
@@ -69,6 +75,14 @@ impl Connection {
     /// The feature level of the node at the other end. 0 until it has passed the check.
     pub(crate) fn feature_level(&self) -> u32 {
         self.state.lock().feature_level
+    }
+
+    /// Makes later connections prefer the other addresses of this one's name.
+    pub(crate) fn avoid_address(&self) {
+        let chosen = self.state.lock().chosen.clone();
+        if let Some(address) = chosen {
+            self.addresses.avoid(address);
+        }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -96,6 +110,7 @@ impl Connection {
 /// The network of one [`Connection`].
 struct Dialer {
     net: Arc<dyn Net>,
+    addresses: Addresses,
     traffic: net::Progress,
     state: Arc<Mutex<State>>,
 }
@@ -111,11 +126,14 @@ impl Net for Dialer {
         }
         state.dialed_at = Some(Instant::now());
         drop(state);
-        let (dialed, state) = (self.net.dial(address), Arc::clone(&self.state));
-        let traffic = self.traffic.clone();
+        let (net, addresses, address) =
+            (Arc::clone(&self.net), self.addresses.clone(), address.to_owned());
+        let (state, traffic) = (Arc::clone(&self.state), self.traffic.clone());
         Box::pin(async move {
-            let socket = dialed.await?;
-            state.lock().socket = Some(socket.watch());
+            let (socket, chosen) = addresses.dial(&*net, &address).await?;
+            let mut state = state.lock();
+            state.socket = Some(socket.watch());
+            state.chosen = chosen;
             Ok(socket.reporting_to(traffic))
         })
     }

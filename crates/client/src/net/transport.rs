@@ -11,6 +11,7 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 
+use crate::net::addresses::Addresses;
 use crate::net::connection::OwnCluster;
 use crate::net::distance::Distance;
 
@@ -29,6 +30,7 @@ pub(crate) struct Transport {
     pub(crate) credentials: Option<Credentials>,
     pub(crate) cluster: OwnCluster,
     pub(crate) distance: Distance,
+    pub(crate) addresses: Addresses,
     /// How long a unary call waits on a connection that is not silent.
     pub(crate) timeout: Duration,
     /// The most commands in flight on one link.

@@ -11,19 +11,23 @@ use tokio::time::sleep;
 use super::dns;
 
 /// The head start of each address over the next.
-const STAGGER: Duration = Duration::from_millis(100);
+pub const STAGGER: Duration = Duration::from_millis(100);
 
 /// Connects to `host:port`, with `TCP_NODELAY`.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     let addresses = dns::resolve(address).await?;
     let attempts: Vec<_> = addresses.into_iter().map(TcpStream::connect).collect();
-    let stream = first_connected(attempts).await?;
+    let stream = first_connected(attempts, STAGGER).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-async fn first_connected<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
-    staggered(attempts, STAGGER, 1)
+/// Races at least one attempt to connect. If all fail, it returns the failure that says most about the node.
+pub async fn first_connected<T>(
+    attempts: Vec<impl Future<Output = io::Result<T>>>,
+    head_start: Duration,
+) -> io::Result<T> {
+    staggered(attempts, head_start, 1)
         .await
         .map_err(|failures| failures.into_iter().max_by_key(weight).expect("a name has an address"))
 }
@@ -82,7 +86,7 @@ mod tests {
             sleep(Duration::from_secs(seconds)).await;
             result.map_err(io::Error::from)
         });
-        first_connected(attempts.collect()).await.map_err(|error| error.kind())?;
+        first_connected(attempts.collect(), STAGGER).await.map_err(|error| error.kind())?;
         Ok(began.elapsed())
     }
 

@@ -100,6 +100,7 @@ impl<'a> Pump<'a> {
         let mut check_at = Instant::now() + CHECK_INTERVAL;
         loop {
             if self.pending.is_empty() && self.shared.must_leave.load(Ordering::Relaxed) {
+                connection.avoid_address();
                 let message = format!(
                     "{node} at {} is stopping, has left the cluster or has a wrong clock",
                     self.shared.address
@@ -119,7 +120,7 @@ impl<'a> Pump<'a> {
                         let message = format!("{} closed the stream", self.shared.address);
                         return Some(Error::unknown(Reason::Unreachable, message));
                     }
-                    Err(status) => return Some(self.shared.explain(&status)),
+                    Err(status) => return Some(self.shared.explain(&connection, &status)),
                 },
                 probed = async { probe.as_mut().expect("guarded").await }, if probe.is_some() => {
                     probe = None;

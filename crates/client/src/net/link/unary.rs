@@ -112,12 +112,13 @@ impl Shared {
         let waited = tokio::select! {
             biased;
             response = call => {
-                let response = response.map_err(|status| self.explain(&status))?;
+                let response = response.map_err(|status| self.explain(connection, &status))?;
                 self.refused.store(false, Ordering::Relaxed);
                 *self.untrusted.lock() = None;
                 return Ok(response.into_inner());
             }
             () = connection.traffic().silence(timeout) => {
+                connection.avoid_address();
                 self.renew();
                 timeout
             }
@@ -133,9 +134,10 @@ impl Shared {
 
     /// Converts a status to an error, and adds the node's address to transport errors. If the node cannot serve,
     /// later calls and watches use new connections.
-    pub(super) fn explain(&self, status: &tonic::Status) -> Error {
+    pub(super) fn explain(&self, connection: &Connection, status: &tonic::Status) -> Error {
         let error = error_from_status(status);
         if self.may_find_better_node(&error) {
+            connection.avoid_address();
             self.renew();
             self.watches.clear();
         }

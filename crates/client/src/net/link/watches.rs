@@ -134,19 +134,16 @@ impl WatchSlot {
 
     /// Keeps later watches off a connection that has gone silent, and returns the error for that.
     pub(crate) fn abandon(&self) -> Error {
+        self.pooled.connection.avoid_address();
         self.shared.watches.0.lock().retain(|pooled| !Arc::ptr_eq(pooled, &self.pooled));
         Error::new(Reason::Unreachable, format!("{} did not reply in time", self.address()))
     }
 
     fn explain(&self, status: &Status) -> Error {
-        let error = self.shared.explain(status);
-        // A status without details comes from the gRPC library or a proxy.
+        let error = self.shared.explain(&self.pooled.connection, status);
         match status.code() {
             Code::Unimplemented if status.details().is_empty() => {
                 not_enabled(self.address(), "watches")
-            }
-            Code::Internal if status.details().is_empty() => {
-                Error::new(Reason::Unreachable, format!("{}: {}", self.address(), error.message))
             }
             _ => Error { outcome: latitude_types::Outcome::NotApplied, ..error },
         }
