@@ -62,14 +62,15 @@ pub(crate) async fn seeds(host: &Host, entry: &str) -> Result<Vec<Seed>, String>
     Ok(addresses.into_iter().map(|resolved| Seed { entry: entry.to_owned(), resolved }).collect())
 }
 
-/// Identifies the nodes behind an entry for `init`. Fails if too few reply.
+/// Identifies the nodes behind an entry for `init`. If too few reply, the error names the remedy.
 pub(crate) async fn identify_founders(
     host: &Host,
     entry: &str,
     deadline: Instant,
 ) -> Result<Vec<(Seed, pb::IdentifyReply)>, String> {
     let seeds = timeout_at(deadline, seeds(host, entry)).await;
-    let seeds = seeds.map_err(|_| "DNS did not answer in time".to_owned())??;
+    let seeds = seeds.unwrap_or_else(|_| Err("DNS did not answer in time".to_owned()));
+    let seeds = seeds.map_err(|cause| too_few(entry, 0, &[cause]))?;
     let calls: Vec<_> = seeds.iter().map(|seed| seed.identify(host)).collect();
     let replies = join_all(calls).await;
     let (mut found, mut failures) = (Vec::new(), Vec::new());
@@ -80,7 +81,20 @@ pub(crate) async fn identify_founders(
             Err(error) => failures.push(format!("{}: {error}", seed.resolved)),
         }
     }
-    if are_enough(&seeds, &found) { Ok(found) } else { Err(failures.join("; ")) }
+    if are_enough(&seeds, &found) { Ok(found) } else { Err(too_few(entry, found.len(), &failures)) }
+}
+
+fn too_few(entry: &str, replied: usize, failures: &[String]) -> String {
+    let (all, causes) = (replied + failures.len(), failures.join("; "));
+    let remedy = "start every node of the join list first";
+    if replied == 0 {
+        return format!("{entry} is unreachable ({causes}): {remedy}");
+    }
+    format!(
+        "only {replied} of the {all} addresses of {entry} replied, and `init` needs more than half: {remedy}. If that \
+         name stands for one machine, restart its node with `--advertise {entry}`, or put its address into `--join` \
+         ({causes})"
+    )
 }
 
 /// Whether the silent addresses of an entry are too few to found a second cluster.

@@ -70,7 +70,10 @@ fn one_name_for_all_machines_makes_one_cluster() {
         host.client.admin().init(Some(Duration::from_secs(2))).await
     });
     let error = alone.unwrap().unwrap_err();
-    assert!(error.message.contains("start every node"), "{error}");
+    // The node cannot tell this from one machine whose name has three addresses.
+    for part in ["only 1 of the 3 addresses", "start every node", "--advertise"] {
+        assert!(error.message.contains(part), "{error}");
+    }
 
     cluster.restart(2);
     cluster.init().unwrap();

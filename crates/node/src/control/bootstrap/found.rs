@@ -242,10 +242,7 @@ async fn wait_for_founders(
     loop {
         match join_list::identify_founders(host, entry, deadline).await {
             Ok(found) => return Ok(found),
-            Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => {
-                let message = format!(
-                    "{entry} is unreachable ({error}): start every node of the join list first"
-                );
+            Err(message) if Instant::now() + RETRY_INTERVAL >= deadline => {
                 return Err(Error::new(Reason::Unreachable, message));
             }
             Err(_) => sleep(RETRY_INTERVAL).await,
