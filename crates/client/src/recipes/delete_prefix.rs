@@ -1,14 +1,16 @@
 //! Deletes the keys of a prefix, page by page.
 
-use bytes::Bytes;
+use futures::future::OptionFuture;
 use latitude_types::{Error, Level, Outcome, Reason, Result};
 
 use crate::api::keyspace::Keyspace;
 use crate::api::scan::Scan;
+use crate::model::entry::Row;
 use crate::model::operation::Operation;
 use crate::model::typed::TypedValue;
 
-const DELETES_IN_FLIGHT: usize = 64;
+/// The keys of a page, whose deletes are in flight together.
+const PAGE_KEYS: usize = 256;
 
 impl Keyspace {
     /// Deletes all keys with a prefix at strict, and returns their number. Flags are disabled. An empty prefix is an
@@ -38,27 +40,40 @@ impl Keyspace {
             let message = "the prefix is empty, so it would match every key: name a prefix, or drop the keyspace";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
-        let (keyspace, mut next) = (self.clone().pinned(), Some(Scan::prefix(prefix).keys_only()));
-        while let Some(scan) = next {
-            let page = keyspace.scan(scan).await?.value;
-            next = page.next;
-            let Some(first) = page.rows.first() else { continue };
-            // A flag has no delete: it is absent when it is off.
-            let is_flag =
-                matches!(keyspace.get_any(&first.key).await?.value.value, TypedValue::Flag(_));
-            let delete = |key: &Bytes| {
-                if is_flag { Operation::disable(key) } else { Operation::delete(key) }
-            };
-            for rows in page.rows.chunks(DELETES_IN_FLIGHT) {
-                let answers =
-                    keyspace.batch(rows.iter().map(|row| delete(&row.key)).collect()).await;
-                let failures: Vec<Error> = answers.into_iter().filter_map(Result::err).collect();
-                *deleted += (rows.len() - failures.len()) as u64;
-                if let Some(error) = failures.into_iter().max_by_key(Error::may_have_applied) {
-                    return Err(error);
-                }
-            }
+        let (keyspace, mut is_flag) = (self.clone().pinned(), None);
+        let mut page =
+            keyspace.scan(Scan::prefix(prefix).keys_only().limit(PAGE_KEYS)).await?.value;
+        loop {
+            // The next page is read during the deletes, so a page costs one round trip.
+            let ahead = OptionFuture::from(page.next.map(|scan| keyspace.scan(scan)));
+            let (next, done) =
+                futures::join!(ahead, keyspace.delete_rows(&page.rows, &mut is_flag, deleted));
+            done?;
+            let Some(next) = next else { return Ok(()) };
+            page = next?.value;
         }
-        Ok(())
+    }
+
+    /// Deletes the keys of a page. The first page with a key sets `is_flag`, which holds for the whole keyspace.
+    async fn delete_rows(
+        &self,
+        rows: &[Row],
+        is_flag: &mut Option<bool>,
+        deleted: &mut u64,
+    ) -> Result<()> {
+        if let (None, Some(first)) = (*is_flag, rows.first()) {
+            let held = self.get_any(&first.key).await?.value;
+            *is_flag = Some(matches!(held.value, TypedValue::Flag(_)));
+        }
+        // A flag has no delete: it is absent when it is off.
+        let delete = |row: &Row| match *is_flag {
+            Some(true) => Operation::disable(&row.key),
+            _ => Operation::delete(&row.key),
+        };
+        let operations = rows.iter().map(delete).collect();
+        let answers = self.batch(operations).await;
+        let failures: Vec<Error> = answers.into_iter().filter_map(Result::err).collect();
+        *deleted += (rows.len() - failures.len()) as u64;
+        failures.into_iter().max_by_key(Error::may_have_applied).map_or(Ok(()), Err)
     }
 }

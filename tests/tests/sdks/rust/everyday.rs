@@ -60,11 +60,12 @@ fn settings(call: &Value) -> CreateKeyspaceRequest {
         group_separator: bytes(&call["group"]),
         log_only: call["log_only"] == true,
         default_ttl_ms: call["default_ttl"].as_u64().unwrap_or(0) * 1000,
+        value_len_max: call["value_limit"].as_u64().unwrap_or(0) as u32,
         ..Default::default()
     }
 }
 
 fn keyspace(status: &KeyspaceStatus) -> Value {
     let value_type = status.r#type().as_str_name().trim_start_matches(TYPE_PREFIX).to_lowercase();
-    json!({"name": status.name, "type": value_type, "log_only": status.log_only})
+    json!({"name": status.name, "type": value_type, "log_only": status.log_only, "value_limit": status.value_len_max})
 }
