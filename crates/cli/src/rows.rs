@@ -7,7 +7,7 @@
 //!
 //!   a key that expires has the time as `expires_at`: a third cell `expires_at=…`, a field, or a column
 //!
-//!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ tsv │ postgres) ─▶ key, value
+//!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ members │ tsv │ postgres) ─▶ key, value
 //! ```
 //!
 //! Invariants:
@@ -22,12 +22,14 @@ mod formula;
 #[cfg(test)]
 mod fuzz;
 mod jsonl;
+mod members;
 mod mongodb;
 mod nested;
 mod object;
 mod parser;
 mod pieces;
 mod postgres;
+mod sample;
 mod shape;
 mod source;
 mod splitter;
@@ -47,6 +49,7 @@ use latitude_types::KEY_LEN_MAX;
 pub(crate) use dump::Dump;
 pub(crate) use parser::{Layout, OpenError, Parser};
 pub(crate) use pieces::{Ending, Piece, Pieces};
+pub(crate) use sample::{Sample, Unnamed};
 pub(crate) use shape::Shape;
 pub(crate) use source::Source;
 pub(crate) use table::HeaderError;
@@ -201,7 +204,7 @@ pub(crate) enum RowError {
         format: RowFormat,
     },
     /// There is no tab between key and value.
-    #[error("the line has no tab: write KEY<TAB>VALUE")]
+    #[error("the line has no tab: write KEY<TAB>VALUE, or skip comment lines with --comment")]
     NoTab,
     /// There is more than one tab.
     #[error(
@@ -225,11 +228,16 @@ pub(crate) enum RowError {
     #[error(
         "expected {columns} cells, found {found}: {}",
         match .found {
-            1 => "it looks like a title or a comment, so remove it or add the missing cells",
-            _ => "add missing cells, and put quotes around a cell that contains the separator",
+            1 => "it looks like a title or a comment, so remove it, or pass --comment; for missing last cells, pass \
+                  --short-rows",
+            _ if .found < .columns => "add the missing cells, or pass --short-rows to read them as empty",
+            _ => "put quotes around a cell that contains the separator",
         }
     )]
     Cells { found: usize, columns: usize },
+    /// A short row ends before a column of its key.
+    #[error("the row ends before its key column {name}: add that cell, or check --separator")]
+    NoKeyCell { name: String },
     /// Like [`Self::Cells`], in a format without quotes.
     #[error(
         "expected {columns} cells, found {found}: check the header or --columns, and --separator"
@@ -260,13 +268,22 @@ pub(crate) enum RowError {
     /// A field is missing, or present both as text and as base64.
     #[error(
         "the row needs exactly one of {name:?} and \"{name}_base64\"; to use other fields, pass --key-column and \
-         --value, or --rows if a field holds the rows; its fields are: {found}"
+         --value, --rows if a field holds the rows, or --object if the fields are the keys; its fields are: {found}"
     )]
     Field {
         name: String,
         /// The names of the row's fields.
         found: String,
     },
+    /// With `--object`, the file has other text than objects.
+    #[error(
+        "the text from here on is not a JSON object of keys and values: check for a surplus closing brace, or omit \
+         --object to read an array of rows"
+    )]
+    NotAnObject,
+    /// With `--object`, the value of a key lacks the field of `--value`.
+    #[error("the value of {key} has no field {name:?}: check --value; its fields are: {found}")]
+    NoField { key: String, name: String, found: String },
     /// A document has no rows at the path of `--rows`.
     #[error("the text that ends here has no array or object in a field {path:?}: check --rows")]
     NoRows { path: String },
@@ -332,11 +349,15 @@ impl RowError {
             Self::NoTab | Self::TwoTabs => "LINE_TABS",
             Self::CarriageReturn => "LINE_CARRIAGE_RETURN",
             Self::Escape { .. } | Self::FinalBackslash => "LINE_ESCAPE",
-            Self::Cells { .. } | Self::PostgresCells { .. } => "LINE_CELLS",
+            Self::Cells { .. } | Self::NoKeyCell { .. } | Self::PostgresCells { .. } => {
+                "LINE_CELLS"
+            }
             Self::EndMark { name } => name,
             Self::AfterEndMark => "LINE_AFTER_END",
-            Self::Json(_) => "LINE_JSON",
-            Self::Field { .. } | Self::NoRows { .. } | Self::Null { .. } => "LINE_FIELDS",
+            Self::Json(_) | Self::NotAnObject => "LINE_JSON",
+            Self::Field { .. } | Self::NoField { .. } | Self::NoRows { .. } | Self::Null { .. } => {
+                "LINE_FIELDS"
+            }
             Self::Base64 { .. } => "LINE_BASE64",
             Self::Value { .. } => "LINE_VALUE",
             Self::Type { .. } => "LINE_TYPE",

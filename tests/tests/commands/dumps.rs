@@ -39,6 +39,12 @@ async fn warnings_name_the_flags_that_matter_for_a_dump() -> Result<()> {
         std::fs::write(cli.dir.join("places.geojson"), places)?;
         let (_, notes) = cli.exits(2, "import places.geojson").await?;
         ensure!(notes.contains("--rows features --key-column id"), "{notes}");
+
+        for (dump, warns) in [("", true), (" \n", true), (r#"{"kvs":[]}"#, false)] {
+            std::fs::write(cli.dir.join("none.json"), dump)?;
+            let (_, notes) = cli.exits(0, "import none.json --rows kvs").await?;
+            ensure!(notes.contains("warning: none.json is empty") == warns, "{dump:?}: {notes}");
+        }
         Ok(())
     })
     .await

@@ -47,7 +47,7 @@ Formats, with one row per line as `latitude export` writes them:
   csv     a header, then the rows; the separator (, ; | or tab) is detected from the header
 
 For the files of other programs, --key-column and --value select table columns or JSON fields. Without --value, the \
-whole row is stored as a JSON object, or as the fields of a map. With these flags, and in any CSV file, a duplicate \
+whole row is stored as a JSON object, or as the fields of a map. With these flags, with --object, and in any CSV file, a duplicate \
 of one of the first three million keys is an error. With --key-column, a .tsv file is read as a table with a header. \
 Windows and Mac line endings, byte-order marks and UTF-16 are accepted, and blank lines are skipped.
 
@@ -75,6 +75,8 @@ Examples:
   latitude import people.csv --key-column id
   latitude import people.csv --key-column id --value city --encoding windows-1252
   latitude import users.jsonl --on-error continue --rejects bad.jsonl
+  latitude import mime-types.json --object
+  latitude import zone.tab --comment '#' --short-rows --columns country,place,zone,note --key-column zone
   latitude import etcd.json.gz --rows kvs --base64 key,value
   zstdcat users.tsv.zst | latitude import - --format tsv --keyspace users";
 
@@ -175,6 +177,7 @@ pub(super) async fn run(
         unpacked.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("geojson"));
     let format = format.or(is_geojson.then_some(RowFormat::Jsonl));
     let format = format.or(args.dump.postgres_text.then_some(RowFormat::Tsv));
+    let format = format.or(args.dump.object.then_some(RowFormat::Jsonl));
     let format = format.ok_or_else(|| format_unknown(&args.file))?;
     let is_stdin = args.file == Path::new("-");
     let name = if is_stdin { "stdin".into() } else { one_line(args.file.as_os_str().as_bytes()) };
@@ -182,6 +185,10 @@ pub(super) async fn run(
     let (file, size) = gzip::decompressed(open(&args.file, context).await?)
         .await
         .map_err(|error| cannot(&error))?;
+    if args.dump.object && args.key_column.is_some() {
+        let message = "with --object, the keys are the names of the fields: omit --key-column";
+        return Err(Failure::Usage(message.to_string()));
+    }
     let columns = match (&args.key_column, &args.value) {
         (None, None) => None,
         (Some(key), value) => Some(Columns { key: key.clone(), value: value.clone() }),
@@ -190,8 +197,12 @@ pub(super) async fn run(
     let whole_rows = columns.as_ref().is_some_and(|columns| columns.value.is_none());
     args.dump.check(format, whole_rows).map_err(|why| Failure::Usage(why.to_string()))?;
     let layout = Layout { format, columns, separator: args.separator, dump: args.dump.clone() };
-    let source = Source::open(file, args.encoding).await.map_err(|error| cannot(&error))?;
-    let (parser, mut pieces) = inspect(source, layout, &name, &context.typed()).await?;
+    let mut source = Source::open(file, args.encoding).await.map_err(|error| cannot(&error))?;
+    let needs_document = args.dump.rows.is_some() || args.dump.object;
+    let lacks_document =
+        needs_document && source.is_blank().await.map_err(|error| cannot(&error))?;
+    let (head, typed) = (source.head(), context.typed());
+    let (parser, mut pieces) = inspect(source, &head, &layout, &name, &typed).await?;
     if let Some(path) = &args.rejects {
         let input = if is_stdin { Path::new("/dev/stdin") } else { args.file.as_path() };
         refuse_overwrite("--rejects", path, args.connect.tls.files().chain([input.to_path_buf()]))?;
@@ -244,6 +255,16 @@ pub(super) async fn run(
             args.at.keyspace
         ))?;
     }
+    if tally.suggests_other_layout()
+        && let Some(hint) = advice::for_sample(&head, &layout, &typed)
+    {
+        output.note(&format!("hint: {hint}"))?;
+    }
+    if lacks_document && tally.lines == 0 {
+        output.note(&format!(
+            "warning: {name} is empty: even a dump without rows has a JSON document, so check the command that wrote it"
+        ))?;
+    }
     if tally.lacks_final_newline {
         output.note(&format!(
             "the last line of {name} does not end with a newline: if the file was truncated, its last value is \
@@ -285,7 +306,8 @@ pub(super) async fn run(
 /// Reads the beginning of the input. If it needs other options, the error suggests a correction of the command `typed`.
 async fn inspect<R: AsyncRead + Unpin>(
     mut source: Source<R>,
-    layout: Layout,
+    head: &[u8],
+    layout: &Layout,
     name: &str,
     typed: &[String],
 ) -> Result<(Parser, Pieces<R>), Failure> {
@@ -296,7 +318,8 @@ async fn inspect<R: AsyncRead + Unpin>(
             Shape::recognize(&mut source, layout.columns.as_ref()).await.map_err(cannot)?
     {
         let message = format!("{name} looks like a dump of {}", shape.description);
-        let has_key = layout.columns.is_some_and(|columns| columns.key != Columns::default().key);
+        let has_key =
+            layout.columns.as_ref().is_some_and(|columns| columns.key != Columns::default().key);
         return Err(Failure::UsageWithHint {
             message,
             hint: advice::for_dump(&shape, has_key, typed),
@@ -308,10 +331,13 @@ async fn inspect<R: AsyncRead + Unpin>(
         has_header && layout.format != RowFormat::Jsonl && !layout.dump.postgres_text;
     let escaped_cells =
         if may_be_cqlsh { Shape::escaped_cells(&mut source).await.map_err(cannot)? } else { None };
-    Parser::open(source, layout).await.map_err(|why| match why {
+    Parser::open(source, layout.clone()).await.map_err(|why| match why {
         OpenError::Source(error) => cannot(error),
         OpenError::Table(why) => {
             let message = format!("{name}: {why}");
+            if let Some(hint) = advice::for_sample(head, layout, typed) {
+                return Failure::UsageWithHint { message, hint };
+            }
             let HeaderError::Missing { wanted, names, .. } = why else {
                 return Failure::Usage(message);
             };
@@ -321,7 +347,8 @@ async fn inspect<R: AsyncRead + Unpin>(
                 }
                 cells => (cells.unwrap_or(names), typed.to_vec()),
             };
-            let hint = advice::for_missing_header(&wanted, &names, &typed).filter(|_| has_header);
+            let hint =
+                advice::for_missing_header(&wanted, &names, 0, &typed).filter(|_| has_header);
             let hint = hint.unwrap_or_else(|| advice::advice(&wanted, &names, &typed));
             Failure::UsageWithHint { message, hint }
         }

@@ -1,6 +1,8 @@
 //! The options for reading the dumps of other databases.
 
 #[cfg(test)]
+mod layout_tests;
+#[cfg(test)]
 mod tests;
 
 use base64::Engine;
@@ -18,6 +20,9 @@ pub(crate) struct Dump {
     /// The JSON field that holds the rows, such as kvs or data.items
     #[arg(long, value_name = "PATH")]
     pub rows: Option<String>,
+    /// Read one JSON object whose fields are the keys, like {"a":1,"b":2}. --value selects a field of each value
+    #[arg(long, conflicts_with = "untag")]
+    pub object: bool,
     /// Decode the keys, the values, or both (key,value) from base64
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     pub base64: Vec<Part>,
@@ -27,6 +32,12 @@ pub(crate) struct Dump {
     /// The column names of a table that has no header, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub columns: Vec<String>,
+    /// In a table, skip the lines that start with this character, such as '#'
+    #[arg(long, value_name = "CHARACTER", value_parser = comment, conflicts_with = "postgres_text")]
+    pub comment: Option<u8>,
+    /// In a table, read the missing cells at the end of a row as empty
+    #[arg(long, conflicts_with = "postgres_text")]
+    pub short_rows: bool,
     /// In a table, a backslash escapes a quote or a backslash, as in the files of cqlsh
     #[arg(long)]
     pub backslash_escapes: bool,
@@ -36,6 +47,14 @@ pub(crate) struct Dump {
     /// In CSV, keep the apostrophe before a formula even if the file looks like an export
     #[arg(long)]
     pub keep_apostrophes: bool,
+}
+
+/// Parses the character that starts a comment.
+fn comment(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
+        _ => Err("write one punctuation character other than a quote, like '#'"),
+    }
 }
 
 /// A part of a row.
@@ -60,6 +79,14 @@ impl Dump {
         if is_json && (!self.columns.is_empty() || self.backslash_escapes) {
             return Err(
                 "--columns and --backslash-escapes apply only to tables: omit them, or pass --format csv",
+            );
+        }
+        if !is_json && self.object {
+            return Err("--object applies only to JSON: omit it, or pass --format json");
+        }
+        if is_json && (self.comment.is_some() || self.short_rows) {
+            return Err(
+                "--comment and --short-rows apply only to tables: omit them, or change --format",
             );
         }
         if is_json && (self.postgres_text || self.keep_apostrophes) {

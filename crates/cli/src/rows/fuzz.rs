@@ -138,6 +138,30 @@ fn dumps_of_other_databases() {
 }
 
 #[test]
+fn single_objects_and_tables_with_comments() {
+    let object = Dump { object: true, ..Dump::default() };
+    let table = Dump { comment: Some(b'#'), short_rows: true, ..Dump::default() };
+    let layouts = [(RowFormat::Jsonl, object), (RowFormat::Csv, table)]
+        .map(|(format, dump)| Layout { dump, ..Layout::plain(format, None) });
+    let seeds = [
+        "{\n\"a,\": {\"x\":[1,\"}\"]},\n\"b\\\"\":2}\n{\"c\":\"d\"}",
+        "# \"a\nkey,value\na\n#,\"\nb,\"c\n#d\"\n",
+    ];
+    fuzz(seeds, |file| {
+        let mut holds_rows = false;
+        for layout in layouts.iter().filter(|_| file.len() <= LEN_MAX) {
+            let parsed = read(file, layout, ValueType::Register, None, 64 << 10);
+            assert_eq!(parsed, read(file, layout, ValueType::Register, None, 7));
+            holds_rows |= parsed.iter().flatten().any(|(_, row)| matches!(row, Ok(Some(_))));
+            let sample = Sample::of(file, &Layout::plain(layout.format, None));
+            let unnamed = sample.and_then(|sample| sample.unnamed);
+            assert!(unnamed.is_none_or(|table| table.key < table.first_row.len()));
+        }
+        holds_rows
+    });
+}
+
+#[test]
 fn tables_of_postgres() {
     let columns = Columns { key: "id".into(), value: None };
     let dump = Dump { postgres_text: true, ..Dump::default() };

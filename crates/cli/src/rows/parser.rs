@@ -14,7 +14,7 @@ use super::splitter::Splitter;
 use super::table::{Header, HeaderError, Table};
 use super::{
     Columns, Dump, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, envelope,
-    postgres, tsv,
+    members, postgres, tsv,
 };
 use crate::message::excerpt;
 use crate::text::parse_date;
@@ -33,8 +33,18 @@ pub(crate) struct Layout {
     pub dump: Dump,
 }
 
-#[cfg(test)]
 impl Layout {
+    /// Whether a file that is not JSON has columns and quotes, unlike the TSV format of `export`.
+    pub(super) fn is_table(&self) -> bool {
+        self.format == RowFormat::Csv
+            || self.columns.is_some()
+            || self.separator.is_some()
+            || !self.dump.columns.is_empty()
+            || self.dump.backslash_escapes
+            || self.dump.postgres_text
+    }
+
+    #[cfg(test)]
     pub(crate) fn plain(format: RowFormat, columns: Option<Columns>) -> Self {
         Self { format, columns, separator: None, dump: Dump::default() }
     }
@@ -59,6 +69,10 @@ enum Kind {
     Tsv,
     Json {
         columns: Columns,
+    },
+    Members {
+        /// The field of each member's value that is stored. `None`: the whole value.
+        field: Option<String>,
     },
     Table {
         table: Table,
@@ -90,19 +104,20 @@ impl Parser {
         mut source: Source<R>,
         layout: Layout,
     ) -> Result<(Self, Pieces<R>), OpenError> {
+        let is_table = layout.is_table();
         let Layout { format, columns, separator, dump } = layout;
         let line_end = source.line_end().await?;
-        let seen = (columns.is_some() || format == RowFormat::Csv).then(SeenKeys::default);
-        let is_table = columns.is_some()
-            || separator.is_some()
-            || !dump.columns.is_empty()
-            || dump.backslash_escapes
-            || dump.postgres_text;
+        let seen =
+            (columns.is_some() || format == RowFormat::Csv || dump.object).then(SeenKeys::default);
+        let field = columns.as_ref().and_then(|columns| columns.value.clone());
         let separator = separator.or((format == RowFormat::Tsv).then_some(b'\t'));
         let columns = columns.unwrap_or_default();
-        let mut line = 1;
+        let mut line = 1 + skip_comments(&mut source, dump.comment, line_end).await?;
         let (kind, splitter) = match format {
             RowFormat::Tsv if !is_table => (Kind::Tsv, Splitter::lines(line_end)),
+            RowFormat::Jsonl if dump.object => {
+                (Kind::Members { field }, Splitter::members(line_end, dump.rows.as_deref()))
+            }
             RowFormat::Jsonl => {
                 let one_per_line = source
                     .peek(|head, is_all| has_one_row_per_line(head, is_all, line_end))
@@ -116,7 +131,8 @@ impl Parser {
             }
             RowFormat::Csv | RowFormat::Tsv => {
                 let found = source.peek(|head, is_all| {
-                    let found = Header::find(head, is_all, &columns, separator, &dump, line_end)?;
+                    let found =
+                        Header::find(head, is_all, &columns, separator, &dump, line_end, line)?;
                     Some(found.map(|header| (head[header.begins..header.ends].to_vec(), header)))
                 });
                 let (names, header) = found.await?.unwrap_or(Err(HeaderError::Empty))?;
@@ -131,7 +147,7 @@ impl Parser {
                 }
             }
         };
-        let pieces = Pieces::new(source, splitter, line, LINE_LEN_MAX);
+        let pieces = Pieces::new(source, splitter.skipping(dump.comment), line, LINE_LEN_MAX);
         let parser = Self {
             kind,
             dump,
@@ -173,6 +189,11 @@ impl Parser {
     fn parse(&mut self, piece: &Piece) -> Result<Option<Row>, RowError> {
         self.warning = None;
         match (piece.ending, &self.kind) {
+            // A member starts with a quote, and never ends with the file.
+            (Ending::FileEnd, Kind::Members { .. }) => return Err(RowError::NotAnObject),
+            (Ending::Limit, Kind::Members { .. }) if !piece.bytes.starts_with(b"\"") => {
+                return Err(RowError::NotAnObject);
+            }
             (Ending::Limit, _) => return Err(RowError::TooLong),
             (Ending::Open, Kind::Table { .. }) => return Err(RowError::QuoteOpen),
             (Ending::Open, _) => return Err(RowError::Truncated),
@@ -189,6 +210,10 @@ impl Parser {
             Kind::Tsv if line.iter().all(|byte| *byte == b'\t') => None,
             Kind::Tsv if line.iter().all(|byte| *byte == b' ') => None,
             Kind::Json { .. } if line.iter().all(u8::is_ascii_whitespace) => None,
+            Kind::Tsv if self.dump.short_rows && !line.contains(&b'\t') => {
+                Some(tsv::read(&[line, b"\t"].concat(), value_type)?)
+            }
+            Kind::Members { field } => Some(members::read(line, field.as_deref(), value_type)?),
             Kind::Tsv => {
                 self.warning = tsv::warning(line);
                 Some(tsv::read(line, value_type)?)
@@ -225,7 +250,11 @@ impl Parser {
 
     /// Whether a truncated last value would still parse.
     pub(crate) fn may_hide_truncation(&self) -> bool {
-        !matches!(self.kind, Kind::Json { .. })
+        !self.is_json()
+    }
+
+    fn is_json(&self) -> bool {
+        matches!(self.kind, Kind::Json { .. } | Kind::Members { .. })
     }
 
     /// The warning for the most recent row, if it has one.
@@ -241,16 +270,38 @@ impl Parser {
         }
     }
 
-    /// The original text of a piece, with a newline. Multi-line JSON is compacted to one line.
+    /// The original text of a piece, with a newline. Multi-line JSON is compacted to one line, and a member
+    /// becomes an object.
     pub(crate) fn copy(&self, piece: Piece) -> Bytes {
         let mut line = piece.bytes;
         if piece.ending == Ending::Whole {
-            if matches!(self.kind, Kind::Json { .. }) && line.contains(&b'\n') {
+            if matches!(self.kind, Kind::Members { .. }) && piece.begins {
+                line = members::enclosed(&line);
+            }
+            if self.is_json() && line.contains(&b'\n') {
                 line = compact(&String::from_utf8_lossy(&line)).into_bytes();
             }
             line.push(b'\n');
         }
         line.into()
+    }
+}
+
+/// Consumes the comments at the start of a file, so that they do not count towards the limit of the header. Returns
+/// their number of lines.
+async fn skip_comments<R: AsyncRead + Unpin>(
+    source: &mut Source<R>,
+    comment: Option<u8>,
+    line_end: u8,
+) -> io::Result<u64> {
+    let (mut splitter, mut lines) = (Splitter::lines(line_end).skipping(comment), 0);
+    loop {
+        let (bytes, line_ends) = splitter.skip_comments(source.fill().await?);
+        if bytes == 0 {
+            return Ok(lines);
+        }
+        source.consume(bytes);
+        lines += line_ends;
     }
 }
 

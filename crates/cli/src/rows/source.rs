@@ -114,6 +114,18 @@ impl<R: AsyncRead + Unpin> Source<R> {
         }
     }
 
+    /// A copy of the bytes that have been read ahead, up to [`HEAD_BYTES`].
+    pub(crate) fn head(&self) -> Vec<u8> {
+        let head = &self.text[self.at..];
+        head[..head.len().min(HEAD_BYTES)].to_vec()
+    }
+
+    /// Whether the start of the file has only white space. Consumes nothing.
+    pub(crate) async fn is_blank(&mut self) -> io::Result<bool> {
+        let text = self.peek(|head, _| (!head.trim_ascii_start().is_empty()).then_some(()));
+        Ok(text.await?.is_none())
+    }
+
     /// The byte that ends lines: a line feed, or a carriage return if the start of the file has only those.
     pub(super) async fn line_end(&mut self) -> io::Result<u8> {
         let found = self.peek(|head, is_all| match head.contains(&b'\n') {

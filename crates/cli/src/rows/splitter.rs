@@ -4,9 +4,11 @@
 //!   lines   one row per line
 //!   table   one row per line, except for newlines in quoted cells
 //!   items   JSON objects, in an array or in sequence, each over any number of lines
+//!   members the members of JSON objects
 //! ```
 
 use super::envelope::{Envelope, Found};
+use super::members;
 
 /// Finds the ends of rows in text that arrives in chunks.
 #[derive(Clone, Debug)]
@@ -14,6 +16,17 @@ pub(crate) struct Splitter {
     kind: Kind,
     /// The byte that ends a line: `\n`, or `\r` in classic Mac OS files.
     line_end: u8,
+    /// The first byte of the lines to skip. Inside a row, as in a quoted cell, such a line is data.
+    comment: Option<u8>,
+    place: Place,
+}
+
+/// The scanner's state relative to rows and comments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Place {
+    LineStart,
+    Comment,
+    Row,
 }
 
 #[derive(Clone, Debug)]
@@ -21,6 +34,7 @@ enum Kind {
     Lines,
     Table { separators: Separators, cell: Cell },
     Items { item: Item, in_array: bool, envelope: Option<Envelope> },
+    Members(members::Scanner),
 }
 
 /// The cell separator of a table.
@@ -119,25 +133,69 @@ pub(super) enum EndedBy {
 }
 
 impl Splitter {
+    fn new(kind: Kind, line_end: u8) -> Self {
+        Self { kind, line_end, comment: None, place: Place::LineStart }
+    }
+
     /// One row per line.
     pub(crate) fn lines(line_end: u8) -> Self {
-        Self { kind: Kind::Lines, line_end }
+        Self::new(Kind::Lines, line_end)
     }
 
     /// Rows of cells, which may be quoted.
     pub(crate) fn table(separators: Separators, line_end: u8) -> Self {
-        Self { kind: Kind::Table { separators, cell: Cell::Begins }, line_end }
+        Self::new(Kind::Table { separators, cell: Cell::Begins }, line_end)
     }
 
     /// JSON values that may span lines. With a `path`, they are in that field of each document, and a document
     /// without the field gives an empty row.
     pub(crate) fn items(line_end: u8, path: Option<&str>) -> Self {
         let envelope = path.map(Envelope::new);
-        Self { kind: Kind::Items { item: Item::Between, in_array: false, envelope }, line_end }
+        Self::new(Kind::Items { item: Item::Between, in_array: false, envelope }, line_end)
+    }
+
+    /// The members of JSON objects. `path` is as in [`Self::items`].
+    pub(super) fn members(line_end: u8, path: Option<&str>) -> Self {
+        Self::new(Kind::Members(members::Scanner::new(path)), line_end)
+    }
+
+    /// Skips the lines that start with `comment`, in constant memory.
+    #[must_use]
+    pub(super) fn skipping(self, comment: Option<u8>) -> Self {
+        Self { comment, ..self }
     }
 
     /// Scans a chunk, and stops at the end of the current row.
     pub(super) fn step(&mut self, text: &[u8]) -> Step {
+        let (skipped, lines) = self.skip_comments(text);
+        let mut step = self.step_in_row(&text[skipped..]);
+        if step.ends.is_some() {
+            self.place = Place::LineStart;
+        }
+        step.skipped += skipped;
+        step.skipped_lines += lines;
+        step
+    }
+
+    /// Returns the number of bytes and of line endings in the comments at the start of a chunk.
+    pub(super) fn skip_comments(&mut self, text: &[u8]) -> (usize, u64) {
+        let mut lines = 0;
+        for (at, byte) in text.iter().enumerate() {
+            self.place = match self.place {
+                Place::Comment if *byte == self.line_end => Place::LineStart,
+                Place::Comment => Place::Comment,
+                Place::LineStart if Some(*byte) == self.comment => Place::Comment,
+                Place::LineStart | Place::Row => Place::Row,
+            };
+            if self.place == Place::Row {
+                return (at, lines);
+            }
+            lines += u64::from(*byte == self.line_end);
+        }
+        (text.len(), lines)
+    }
+
+    fn step_in_row(&mut self, text: &[u8]) -> Step {
         let line_end = self.line_end;
         match &mut self.kind {
             Kind::Lines => match text.iter().position(|byte| *byte == line_end) {
@@ -148,18 +206,25 @@ impl Splitter {
             Kind::Items { item, in_array, envelope } => {
                 items(item, in_array, envelope.as_mut(), line_end, text)
             }
+            Kind::Members(scanner) => scanner.step(line_end, text),
         }
     }
 
     /// Whether the last document says that more rows exist.
     pub(super) fn is_partial(&self) -> bool {
-        matches!(&self.kind, Kind::Items { envelope: Some(envelope), .. } if envelope.is_partial)
+        let envelope = match &self.kind {
+            Kind::Items { envelope, .. } => envelope.as_ref(),
+            Kind::Members(scanner) => scanner.envelope.as_ref(),
+            Kind::Lines | Kind::Table { .. } => None,
+        };
+        envelope.is_some_and(|envelope| envelope.is_partial)
     }
 
     /// At the end of the input, returns whether a quote or a bracket is still open, and resets that state.
     pub(super) fn ends_open(&mut self) -> bool {
         match &mut self.kind {
             Kind::Lines => false,
+            Kind::Members(scanner) => scanner.ends_open(),
             Kind::Table { cell, .. } => std::mem::replace(cell, Cell::Begins).is_quoted(),
             Kind::Items { item, in_array, envelope } => {
                 let in_envelope = envelope.take_if(|envelope| envelope.is_open()).is_some();

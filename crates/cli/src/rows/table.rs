@@ -15,10 +15,13 @@ use super::{
 use crate::message::excerpt;
 
 /// The separators to try if none is given.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(super) const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// The number of lines that are searched for the header. A title, an author or a date may precede it.
 const HEADER_SEARCH_LINES: usize = 20;
+
+/// The number of rows that select the separator with `--columns` and `--short-rows`. The first one may have none.
+const SHORT_ROWS_COMPARED: usize = 20;
 
 /// The layout of a table, as detected from its header.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +37,8 @@ pub(super) struct Table {
     /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
     is_export: bool,
     keeps_apostrophes: bool,
+    /// Whether missing cells at the end of a row are empty.
+    allows_short_rows: bool,
     /// Whether an earlier row began without a quote. Until then, the file may be from a program that quotes every cell.
     has_unquoted_row: bool,
 }
@@ -101,7 +106,7 @@ pub(crate) enum HeaderError {
 
 impl Header {
     /// Finds the header at the start of a file. Returns `None` if it needs more input; `is_all` means that
-    /// there is no more.
+    /// there is no more. `head` starts at the line `first_line`.
     pub(super) fn find(
         head: &[u8],
         is_all: bool,
@@ -109,6 +114,7 @@ impl Header {
         separator: Option<u8>,
         dump: &Dump,
         line_end: u8,
+        first_line: u64,
     ) -> Option<Result<Self, HeaderError>> {
         if dump.postgres_text {
             let separator = separator.unwrap_or(b'\t');
@@ -116,8 +122,16 @@ impl Header {
                 .then(|| postgres::header(head, columns, &dump.columns, separator, line_end));
         }
         if !dump.columns.is_empty() {
-            let has_row = is_all || head.trim_ascii_start().contains(&line_end);
-            return has_row.then(|| Self::given(head, columns, separator, dump, line_end));
+            let count =
+                if dump.short_rows && separator.is_none() { SHORT_ROWS_COMPARED } else { 1 };
+            let lines = || Splitter::lines(line_end).skipping(dump.comment);
+            let has_rows = is_all || complete_rows(head, lines()).nth(count - 1).is_some();
+            return has_rows.then(|| {
+                // The last line may lack its ending.
+                let head = [head, &[line_end]].concat();
+                let rows: Vec<_> = complete_rows(&head, lines()).take(count).collect();
+                Self::given(&rows, columns, separator, dump, first_line)
+            });
         }
         // Spreadsheets accept a first line `sep=X` that names the separator.
         let given =
@@ -125,8 +139,11 @@ impl Header {
         let given = separator.or(given.map(|rest| rest[0]));
         let mut best = None;
         for separator in given.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
-            match Self::separated(head, is_all, columns, separator, line_end)? {
+            let plain = Separators { separator, is_spaced: false, has_escapes: false };
+            let splitter = Splitter::table(plain, line_end).skipping(dump.comment);
+            match Self::separated(head, is_all, columns, separator, splitter, first_line)? {
                 Ok(mut header) => {
+                    header.table.allows_short_rows = dump.short_rows;
                     header.table.separators.has_escapes = dump.backslash_escapes;
                     header.table.keeps_apostrophes = dump.keep_apostrophes;
                     return Some(Ok(header));
@@ -142,25 +159,29 @@ impl Header {
         best.map(|(_, failure)| Err(failure))
     }
 
-    /// The header of `--columns`. The separator is the one that gives the first line the nearest number of cells.
+    /// The header of `--columns`. The separator is the one that gives the first `rows` the nearest number of cells.
     fn given(
-        head: &[u8],
+        rows: &[&[u8]],
         columns: &Columns,
         separator: Option<u8>,
         dump: &Dump,
-        line_end: u8,
+        first_line: u64,
     ) -> Result<Self, HeaderError> {
         let has_escapes = dump.backslash_escapes;
         let separators = |separator| Separators { separator, is_spaced: false, has_escapes };
-        let first = head.split(|byte| *byte == line_end).find(|line| !line.trim_ascii().is_empty());
         let misfit = |separator: &u8| {
-            let found = cells(first.unwrap_or_default(), separators(*separator));
-            found.map_or(usize::MAX, |cells| cells.len().abs_diff(dump.columns.len()))
+            let found = rows.iter().map(|row| cells(row, separators(*separator)));
+            found
+                .map(|found| {
+                    found.map_or(usize::MAX, |cells| cells.len().abs_diff(dump.columns.len()))
+                })
+                .fold(0, usize::saturating_add)
         };
         let separator = separator.or_else(|| SEPARATORS.into_iter().min_by_key(misfit));
         let names = dump.columns.iter().map(|name| name.trim().to_string()).collect();
-        let table = Table::new(b"", names, separators(separator.unwrap_or(b',')), columns, 1)?;
-        Ok(Self { table, begins: 0, ends: 0, next_line: 1 })
+        let mut table = Table::new(b"", names, separators(separator.unwrap_or(b',')), columns, 1)?;
+        table.allows_short_rows = dump.short_rows;
+        Ok(Self { table, begins: 0, ends: 0, next_line: first_line })
     }
 
     /// Finds the header for one separator. An error comes with the apparent number of columns.
@@ -169,19 +190,17 @@ impl Header {
         is_all: bool,
         columns: &Columns,
         separator: u8,
-        line_end: u8,
+        mut splitter: Splitter,
+        first_line: u64,
     ) -> Option<Result<Self, (usize, HeaderError)>> {
-        let mut splitter = Splitter::table(
-            Separators { separator, is_spaced: false, has_escapes: false },
-            line_end,
-        );
-        let (mut begins, mut line) = (0, 1);
+        let (mut begins, mut line) = (0, first_line);
         let mut failure = (0, HeaderError::Empty);
         for _ in 0..HEADER_SEARCH_LINES {
             let step = splitter.step(&head[begins..]);
             if step.ends.is_none() && !is_all {
                 return None;
             }
+            (begins, line) = (begins + step.skipped, line + step.skipped_lines);
             let row = &head[begins..begins + step.taken];
             if row.is_empty() && step.ends.is_none() {
                 break;
@@ -271,6 +290,7 @@ impl Table {
             separators,
             is_export,
             keeps_apostrophes: false,
+            allows_short_rows: false,
             has_unquoted_row: false,
         })
     }
@@ -325,10 +345,14 @@ impl Table {
             return Ok(None);
         }
         let surplus = cells.iter().skip(self.names.len()).any(|cell| !cell.is_empty());
-        if cells.len() < self.names.len() || surplus {
+        if (cells.len() < self.names.len() && !self.allows_short_rows) || surplus {
             return Err(RowError::Cells { found: cells.len(), columns: self.names.len() });
         }
+        if let Some(column) = self.key.iter().find(|column| **column >= cells.len()) {
+            return Err(RowError::NoKeyCell { name: quoted(&self.names[*column]) });
+        }
         let mut cells: Vec<&[u8]> = cells.iter().take(self.names.len()).collect();
+        cells.resize(self.names.len(), b"");
         let mut warning = self.warning(line, &cells);
         if !self.is_export && warning == Some(RowWarning::Header) {
             return Err(RowError::RepeatedHeader);
@@ -455,7 +479,7 @@ pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
     names.filter(|name| !name.is_empty()).take(30).map(quoted).collect::<Vec<_>>().join(", ")
 }
 
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", excerpt(name.as_bytes()))
 }
 
@@ -473,8 +497,23 @@ fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), RowErr
     Ok((found.iter().map(name).collect(), separators))
 }
 
+/// The rows that end within `head`, except blank ones.
+pub(super) fn complete_rows(
+    mut head: &[u8],
+    mut splitter: Splitter,
+) -> impl Iterator<Item = &[u8]> {
+    let rows = std::iter::from_fn(move || {
+        let step = splitter.step(head);
+        step.ends?;
+        let (row, rest) = head[step.skipped..].split_at(step.taken);
+        head = &rest[1..];
+        Some(row)
+    });
+    rows.filter(|row| !row.trim_ascii().is_empty())
+}
+
 /// Splits a line into cells.
-fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, RowError> {
+pub(super) fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, RowError> {
     let line = if separators.is_spaced { unspaced(line, separators) } else { Cow::Borrowed(line) };
     if separators.has_escapes {
         return Ok(unescaped_cells(&line, separators));

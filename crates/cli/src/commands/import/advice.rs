@@ -1,7 +1,7 @@
 //! Suggests a corrected command line for a file that needs other options.
 
 use crate::message::command_line;
-use crate::rows::{Columns, Shape};
+use crate::rows::{Columns, Layout, Sample, Shape, Unnamed};
 
 /// Common names of key columns.
 const KEY_NAMES: [&str; 5] = ["id", "key", "uuid", "code", "email"];
@@ -23,9 +23,11 @@ pub(super) fn advice(wanted: &str, names: &[String], typed: &[String]) -> String
 }
 
 /// The hint for a table whose first line, with these `cells`, may be a row. Only the user knows, so it has both commands.
+/// `key` is the column to suggest for the first case, from 0.
 pub(super) fn for_missing_header(
     wanted: &str,
     cells: &[String],
+    key: usize,
     typed: &[String],
 ) -> Option<String> {
     let is_header = cells.iter().any(|cell| is_key_name(cell) && !cell.contains('@'));
@@ -33,9 +35,25 @@ pub(super) fn for_missing_header(
         return None;
     }
     let names: Vec<String> = (1..=cells.len()).map(|number| format!("c{number}")).collect();
-    let words = with_flags(&with_key(typed, wanted, "c1"), &["--columns", &names.join(",")]);
+    let words = with_flags(&with_key(typed, wanted, &names[key]), &["--columns", &names.join(",")]);
     let (without, with) = (command_line(&words), advice(wanted, cells, typed));
     Some(format!("if that line is a row: {without}\nif it is the header, {with}"))
+}
+
+/// The hint for a file that starts with `head`, if it seems to be one JSON object, or to have comments or short rows.
+pub(super) fn for_sample(head: &[u8], layout: &Layout, typed: &[String]) -> Option<String> {
+    let Sample { flags, description, unnamed } = Sample::of(head, layout)?;
+    let typed = with_flags(typed, &flags);
+    let Some(Unnamed { first_row, key }) = unnamed else {
+        return Some(format!("if the file {description}: {}", command_line(&typed)));
+    };
+    let wanted = layout.columns.clone().unwrap_or_default().key;
+    let commands = for_missing_header(&wanted, &first_row, key, &typed)
+        .or_else(|| command(&wanted, &first_row, &typed))
+        .unwrap_or_else(|| format!("import it with: {}", command_line(&typed)));
+    Some(format!(
+        "the file {description}; look at its first line that is not a comment\n{commands}"
+    ))
 }
 
 /// The hint for the dump of another database. `has_key`: the user has selected the key.
@@ -182,7 +200,7 @@ mod tests {
     #[test]
     fn a_first_line_of_data_is_not_taken_for_a_header() {
         let hint = |cells: [&str; 3]| {
-            for_missing_header("key", &cells.map(String::from), &["import".to_string()])
+            for_missing_header("key", &cells.map(String::from), 0, &["import".to_string()])
         };
         let both = "if that line is a row: import --key-column c1 --columns 'c1,c2,c3'\n\
                     if it is the header, select the key column: import --key-column ada";

@@ -96,6 +96,14 @@ impl Tally {
         self.failures.keys().any(|(_, reason)| *reason == Reason::KeyspaceUnknown.name())
     }
 
+    /// Whether rows were rejected in a way that other flags could avoid.
+    pub(super) fn suggests_other_layout(&self) -> bool {
+        let has = |reason| self.failures.contains_key(&(RowOutcome::Malformed, reason));
+        let has_rows = self.written + self.expired > 0;
+        ["LINE_TABS", "LINE_CELLS"].into_iter().any(has)
+            || !has_rows && ["LINE_FIELDS", "LINE_JSON", "LINE_TOO_LONG"].into_iter().any(has)
+    }
+
     fn sum(&self, outcome: RowOutcome) -> u64 {
         let with_outcome = self.failures.iter().filter(|((of, _), _)| *of == outcome);
         with_outcome.map(|(_, failures)| failures.count).sum()
@@ -185,7 +193,7 @@ mod tests {
 4 rows written, 1 with an unknown outcome (run the import again), 2 not written, 1 malformed
         1  UNREACHABLE, first at line 6: no node answers (rows.tsv:6)
         2  VALUE_TOO_LARGE, first at line 3: the value of line 3 is too large (rows.tsv:3)
-        1  LINE_TABS, first at line 5: the line has no tab: write KEY<TAB>VALUE (rows.tsv:5)
+        1  LINE_TABS, first at line 5: the line has no tab: write KEY<TAB>VALUE, or skip comment lines with --comment (rows.tsv:5)
 stopped after line 9: later lines were not attempted"
         );
         let json = tally.json();

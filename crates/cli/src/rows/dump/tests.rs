@@ -21,14 +21,14 @@ struct Flags {
     dump: Dump,
 }
 
-fn layout(flags: &str) -> Layout {
+pub(super) fn layout(flags: &str) -> Layout {
     let Flags { format, key, value, dump } =
         Flags::parse_from(["import"].into_iter().chain(flags.split_whitespace()));
     Layout { format, columns: key.map(|key| Columns { key, value }), separator: None, dump }
 }
 
 /// Returns `key=value` for each row, and the name of each warning and error. The file arrives three bytes at a time.
-async fn read(file: &str, flags: &str) -> Vec<String> {
+pub(super) async fn read(file: &str, flags: &str) -> Vec<String> {
     let (mut writer, reader) = tokio::io::duplex(3);
     let file = file.to_string();
     tokio::spawn(async move { writer.write_all(file.as_bytes()).await });
