@@ -59,6 +59,7 @@ pub(crate) fn status(
         health,
         warnings: warnings(auth)
             .into_iter()
+            .chain(replicas.host.lacks_inodes().then(|| replicas.host.disk_problem().to_string()))
             .chain(super::survival::warnings(&replicas.cluster.catalog.current()))
             .chain(super::empty_regions::warnings(&replicas.cluster.catalog.current()))
             .chain(replicas.cluster.peers.excluded_relays_warning())

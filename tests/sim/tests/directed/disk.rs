@@ -83,6 +83,8 @@ fn a_disk_without_inodes_is_full_from_its_floor_until_twice_that_is_free() {
         let problems = status.health.expect("the node is in a cluster").problems;
         let is_named = problems.iter().any(|problem| problem == "n1, n2, n3 are short of inodes");
         assert_eq!((written.is_err(), is_named), (is_full, is_full), "{inodes}: {problems:?}");
+        let warns = status.warnings.iter().any(|warning| warning.contains("short of inodes"));
+        assert_eq!(warns, is_full, "{inodes}: {:?}", status.warnings);
         if let Err(error) = written {
             assert!(error.reason == Reason::DiskFull && !error.may_have_applied(), "{error}");
             assert!(error.to_string().contains("short of inodes"), "{error}");

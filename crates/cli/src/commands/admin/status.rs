@@ -200,7 +200,10 @@ fn status_text(status: &StatusReply) -> String {
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
-        free += ", below --free-space-floor or short of inodes: writes are rejected, or sent to a node with room";
+        let lacks_inodes =
+            status.warnings.iter().any(|warning| warning.contains("short of inodes"));
+        free += if lacks_inodes { ", but short of inodes" } else { ", below --free-space-floor" };
+        free += ": writes are rejected, or sent to a node with room";
     }
     let snapshots =
         format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
@@ -353,9 +356,11 @@ mod tests {
     #[test]
     fn status_shows_that_writes_are_rejected() {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
-        assert!(status_text(&full).contains(
-            "free space  5 MiB, below --free-space-floor or short of inodes: writes are rejected"
-        ));
+        let line = "free space  5 MiB, below --free-space-floor: writes are rejected";
+        assert!(status_text(&full).contains(line));
+        let warnings = vec!["the disk of this node is short of inodes".into()];
+        let line = "free space  5 MiB, but short of inodes: writes are rejected";
+        assert!(status_text(&StatusReply { warnings, ..full }).contains(line));
     }
 
     #[test]

@@ -44,7 +44,7 @@ fn problems(found: &Findings) -> Vec<String> {
     let quarantined: Vec<_> = found.quarantined.iter().map(|(node, _)| node).collect();
     let lagging: Vec<_> = found.lagging.iter().collect();
     let awaited: Vec<_> = found.awaited.iter().collect();
-    let lacking = found.under_replicated.len();
+    let lacking = found.under_replicated.len() - found.only_on_full_disks;
     // At one end of a broken link, a range may have a leader and a quorum at the other end.
     let from_here = if found.reached_by.is_empty() { "" } else { " that this node reaches" };
     let problems = [

@@ -69,6 +69,8 @@ pub(super) struct Findings {
     pub(super) lagging: BTreeSet<NodeId>,
     pub(super) with_old_directory: Vec<NodeId>,
     pub(super) under_replicated: Vec<RangeId>,
+    /// How many of those have all their replicas, and count only because a disk is full.
+    pub(super) only_on_full_disks: usize,
     pub(super) without_quorum: Vec<RangeId>,
     pub(super) without_leader: Vec<RangeId>,
     pub(super) unstable: Vec<RangeId>,
@@ -230,7 +232,9 @@ impl Survey {
         let is_current = |node: &NodeId| {
             acknowledges(node) && running.get(node).is_some_and(|of| self.is_caught_up(of))
         };
-        let is_good = |node: &&NodeId| is_current(node) && self.is_fit(**node, range.id);
+        let is_sound = |node: &NodeId| is_current(node) && self.is_fit(*node, range.id);
+        let has_room = |node: &NodeId| self.nodes.get(node).is_some_and(|of| !of.disk_full);
+        let is_good = |node: &NodeId| is_sound(node) && has_room(node);
         let configurations = configurations(range, &voters);
         let learners: Vec<_> = range.learners.iter().map(|learner| learner.node).collect();
         let present = || voters.iter().filter(|node| running.contains_key(node));
@@ -246,12 +250,16 @@ impl Survey {
         if deposed >= DEPOSED_MAX {
             findings.unstable.push(range.id);
         }
-        let is_complete =
-            |set: &BTreeSet<_>| set.iter().filter(is_good).count() >= set.len().max(wanted.voters);
-        if !configurations.iter().all(is_complete)
-            || learners.iter().filter(is_good).count() < wanted.learners
-        {
+        let is_complete = |counts: &dyn Fn(&NodeId) -> bool| {
+            let has_voters = |set: &BTreeSet<NodeId>| {
+                set.iter().filter(|node| counts(node)).count() >= set.len().max(wanted.voters)
+            };
+            configurations.iter().all(has_voters)
+                && learners.iter().filter(|node| counts(node)).count() >= wanted.learners
+        };
+        if !is_complete(&is_good) {
             findings.under_replicated.push(range.id);
+            findings.only_on_full_disks += usize::from(is_complete(&is_sound));
             let members = voters.iter().chain(&learners).filter(|node| running.contains_key(node));
             let linked =
                 members.filter(|node| leader_node.is_none_or(|leader| are_linked(leader, **node)));
@@ -261,7 +269,7 @@ impl Survey {
         {
             let keeps_majority = |set: &BTreeSet<_>| {
                 let others: Vec<NodeId> =
-                    set.iter().filter(is_good).filter(|other| *other != node).copied().collect();
+                    set.iter().copied().filter(|other| is_good(other) && other != node).collect();
                 others.iter().any(|candidate| {
                     others.iter().filter(|voter| are_linked(*candidate, **voter)).count() * 2
                         > set.len()
@@ -308,12 +316,12 @@ impl Survey {
         self.goals.get(&RangeId(replica.range_id)).is_none_or(|goal| replica.applied >= *goal)
     }
 
-    /// Whether a quorum can rely on the node's replica. A damaged one may still run.
+    /// Whether a quorum can rely on the node's replica, if its disk has room. A damaged one may still run.
     fn is_fit(&self, node: NodeId, range: RangeId) -> bool {
         self.nodes.get(&node).is_some_and(|report| {
             report.quarantine.is_empty()
                 && report.damaged.iter().all(|damaged| damaged.range_id != range.0)
-                && !(report.disk_full || report.stopping || report.clock_unsynced)
+                && !(report.stopping || report.clock_unsynced)
         })
     }
 }

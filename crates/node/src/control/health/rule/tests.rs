@@ -111,6 +111,24 @@ fn after_any_fault_of_one_node_only_that_node_may_stop() {
 }
 
 #[test]
+fn a_range_on_a_full_disk_lacks_replicas_only_if_one_is_missing() {
+    for (lacks_inodes, problem) in
+        [(false, "n3 is short of disk space"), (true, "n3 is short of inodes")]
+    {
+        let fill = |all: &mut Reports| {
+            let report = node(all, 3);
+            (report.disk_full, report.lacks_inodes) = (true, lacks_inodes);
+        };
+        assert_eq!(health(3, &[1, 2, 3], fill).problems, [problem]);
+        let also_missing = health(3, &[1, 2, 3], |all| {
+            fill(all);
+            node(all, 2).replicas.clear();
+        });
+        assert_eq!(also_missing.problems, [problem, "1 of 1 range lacks replicas"]);
+    }
+}
+
+#[test]
 fn a_slow_node_is_named_with_its_cause_and_may_stop() {
     let disk = health(3, &[1, 2, 3], |all| node(all, 3).slow_sync_ms = 900);
     assert_eq!(disk.problems, ["n3 is slow: its disk takes 900 ms for a sync"]);
