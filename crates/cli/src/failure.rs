@@ -202,6 +202,11 @@ impl Failure {
             }
             // The type is right, and the message already contains the remedy.
             Reason::TypeMismatch if error.message.contains("cannot have locks") => return None,
+            Reason::TypeMismatch
+                if error.message.contains("a flag has no operation \"delete\"") =>
+            {
+                "turn the flag off instead, with `latitude flag disable KEY` or `latitude txn --disable KEY`"
+            }
             Reason::TypeMismatch => {
                 "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
                  --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"

@@ -47,6 +47,9 @@ enum Command {
     /// The command prints the address of each node and of its web console. A proxy adds round trips of 80 to 220 ms
     /// between the regions. Type `cut ap` to cut off a region, `cut eu us` to cut a link, and `heal` with the same
     /// arguments or none to reconnect. SIGUSR1 cuts off ap, or reconnects it. The data is deleted at the end.
+    ///
+    /// These commands are read from standard input. In a script, add `</dev/null`, so that the playground does not
+    /// consume the script's input.
     Playground(latitude_demo::PlaygroundArgs),
     /// Print the version, the commit, the store format and the feature level
     Version,

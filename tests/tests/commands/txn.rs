@@ -20,7 +20,10 @@ const COMMANDS: &str = "\
 2 txn --put c=3 --in missing --put bike=9 => KEYSPACE_UNKNOWN
 2 txn --put c=3 --in stock --add bike=1 --level causal => LEVEL_NOT_FOR_CONDITION
 0 admin keyspace create shows --group /
-2 txn -k shows --put 7/a=li --put 8/a=li => NOT_ONE_GROUP
+2 txn -k shows --put 7/a=li --put 8/a=li => NOT_ONE_GROUP: without --in, a transaction can use only the keys of one group
+0 admin keyspace create flags --type flag
+2 txn -k flags --delete dark => latitude txn --disable KEY
+2 delete -k flags dark => latitude flag disable KEY
 0 txn --in shows --if-absent 7/a --put 7/a=li --put 8/a=li
 1 get c => not found
 0 get a => bike

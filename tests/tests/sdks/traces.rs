@@ -133,6 +133,7 @@ async fn a_request_has_its_levels_node_and_stages(keys: &Keyspace) -> Result<()>
     let put = json!({
         "name": "put default", "client": true, "failed": false, "db.system.name": "latitude",
         "db.namespace": "default", "db.operation.name": "put", "server.address": "127.0.0.1",
+        "network.peer.address": "127.0.0.1",
         "latitude.level.asked": "strict", "latitude.level.given": "strict", "latitude.node": 1,
     });
     let get = json!({"latitude.level.asked": "causal", "latitude.level.given": "causal"});

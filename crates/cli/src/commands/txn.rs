@@ -184,9 +184,11 @@ impl TxnArgs {
                     let keyspaces = handle.client().admin().keyspaces().await?;
                     let settings = keyspaces.iter().find(|listed| listed.name == name);
                     if settings.is_some_and(|settings| !settings.group_separator.is_empty()) {
+                        // The node's message starts with the names of SDK calls.
+                        let rule = error.message.find("can use only").unwrap_or(0);
                         error.message = format!(
-                            "{}; or put `--in {name}` before the keys to span groups",
-                            error.message
+                            "without --in, a transaction {}; or put `--in {name}` before the keys to span groups",
+                            &error.message[rule..]
                         );
                         return Err(error);
                     }

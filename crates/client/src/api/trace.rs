@@ -80,6 +80,8 @@ impl CallTrace {
             "error.type" = Empty,
             server.address = Empty,
             server.port = Empty,
+            network.peer.address = Empty,
+            network.peer.port = Empty,
             latitude.level.asked = Empty,
             latitude.level.given = Empty,
             latitude.node = Empty,
@@ -126,8 +128,9 @@ impl Drop for CallTrace {
         span.record("latitude.retries", (facts.attempts - 1).max(0));
         let (mut node, address) = facts.destination.take().unwrap_or_default();
         if let Some((host, port)) = address.rsplit_once(':') {
-            span.record("server.address", host.trim_matches(['[', ']']));
-            span.record("server.port", port.parse::<i64>().ok());
+            let (host, port) = (host.trim_matches(['[', ']']), port.parse::<i64>().ok());
+            span.record("server.address", host).record("server.port", port);
+            span.record("network.peer.address", host).record("network.peer.port", port);
         }
         if let Some(receipt) = facts.receipt.take() {
             let level = |wire: i32| Option::<Level>::from_wire(wire).ok().flatten();

@@ -358,6 +358,7 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
         (keyspace.compress == Some(false)).then(|| "compress: no".to_string()),
         keyspace.size_bytes.map(|bytes| match bytes {
             0 => "size 0".to_string(),
+            1..1024 => format!("size {bytes} B"),
             _ => format!("size {}", human::size(bytes)),
         }),
         (keyspace.max_size_bytes > 0)

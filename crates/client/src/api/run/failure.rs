@@ -1,5 +1,7 @@
 //! Builds the error that the caller gets from the errors of all attempts.
 
+use std::time::Duration;
+
 use latitude_types::{Error, Outcome, Reason};
 
 use super::{Call, Run};
@@ -16,7 +18,7 @@ impl Run<'_> {
 
     pub(super) fn timed_out(&self) -> Error {
         let Call { name, keyspace, .. } = self.call;
-        let waited = self.deadline.saturating_duration_since(self.started);
+        let waited = whole_milliseconds(self.deadline.saturating_duration_since(self.started));
         let mut message =
             format!("the {name} in keyspace {:?} timed out after {waited:?}", keyspace.name());
         let mut error = Error::new(Reason::DeadlineExceeded, "");
@@ -52,6 +54,14 @@ impl Run<'_> {
     }
 }
 
+/// Rounds a timeout for a message. Calls that share a deadline get the rest of it, such as 2.999999357 s.
+fn whole_milliseconds(time: Duration) -> Duration {
+    match u64::try_from((time.as_micros() + 500) / 1000) {
+        Ok(ms @ 1..) => Duration::from_millis(ms),
+        _ => time,
+    }
+}
+
 /// Whether this reason explains a lasting failure, as opposed to one failed attempt.
 fn explains_failure(reason: Reason) -> bool {
     matches!(
@@ -64,4 +74,17 @@ fn explains_failure(reason: Reason) -> bool {
             | Reason::UnfoldedQuota
             | Reason::TooManyRequests
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_shown_in_whole_milliseconds() {
+        for (nanoseconds, shown) in [(2_999_999_357, "3s"), (250_400_000, "250ms"), (70, "70ns")] {
+            let time = whole_milliseconds(Duration::from_nanos(nanoseconds));
+            assert_eq!(format!("{time:?}"), shown);
+        }
+    }
 }

@@ -71,6 +71,15 @@ fn a_value_limit_that_does_not_fit_the_request_is_refused() {
 }
 
 #[test]
+fn a_size_below_one_kibibyte_is_shown_in_bytes() {
+    for (bytes, shown) in [(12, "size 12 B"), (1023, "size 1023 B"), (1024, "size 1 KiB")] {
+        let keyspace = KeyspaceStatus { size_bytes: Some(bytes), ..Default::default() };
+        let table = keyspaces_table(&[keyspace]);
+        assert!(table.contains(shown), "{table}");
+    }
+}
+
+#[test]
 fn a_keyspace_shows_its_placement_and_its_limit() {
     let keyspace = KeyspaceStatus {
         keyspace_id: 16,
