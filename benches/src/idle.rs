@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use clap::ValueEnum;
 use latitude_client::Client;
 use latitude_client::wire::{CreateKeyspaceRequest, RangeStatus};
 use latitude_testbed::Cluster;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::closed_loop;
 use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
 use crate::run::{Idle, Progress};
+use crate::scenario::steady;
 use crate::target::TemporaryClusters;
 
 /// Larger counts are spread over several keyspaces, so that creating one does not time out on a busy machine.
@@ -23,14 +26,46 @@ const STABLE_FOR: Duration = Duration::from_secs(10);
 /// The timeout for leaders to become stable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The clients that saturate a range.
+const CLIENTS: u32 = 64;
 
-/// Starts a cluster with `ranges` additional ranges and measures it without load.
+/// The strict puts to one range beside the idle ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+#[expect(missing_docs, reason = "clap would repeat the comments in the help of the flag")]
+pub enum Beside {
+    Nothing,
+    Trickle,
+    Flood,
+}
+
+impl Beside {
+    /// Writes to the default keyspace for the length of a window. Returns the number of puts.
+    async fn run(self, client: &Client, window: Duration) -> Result<u64> {
+        let (keyspace, end) = (&client.keyspace("default"), Instant::now() + window);
+        let put = |key: u32| async move {
+            Box::pin(keyspace.put(format!("key{key}"), "value")).await?;
+            anyhow::Ok(())
+        };
+        let latencies = match self {
+            Self::Nothing => return Ok(0),
+            Self::Trickle => {
+                steady::send(1, |number| u64::from(number) < window.as_secs(), put).await
+            }
+            Self::Flood => {
+                closed_loop::send(CLIENTS, |_| Instant::now() < end, |key, _| put(key)).await
+            }
+        };
+        Ok(latencies?.len())
+    }
+}
+
+/// Starts a cluster with `ranges` additional ranges, and measures it beside each load.
 pub(crate) async fn measure(
     clusters: &TemporaryClusters,
     idle: &Idle,
     ranges: u32,
     progress: Progress<'_>,
-) -> Result<IdleRow> {
+) -> Result<Vec<IdleRow>> {
     let binary = clusters.binaries.first().context("no binary was given")?;
     let dir = clusters.dir.as_ref();
     let subject =
@@ -43,22 +78,41 @@ pub(crate) async fn measure(
     }
     progress(&format!("{ranges} ranges: waiting for stable leaders"));
     let led = await_stable_leaders(&client).await?;
-    progress(&format!("{ranges} ranges: measuring for {} s", idle.window.as_secs()));
+    let mut rows = Vec::new();
+    for beside in &idle.beside {
+        progress(&format!("{ranges} ranges: measuring for {} s", idle.window.as_secs()));
+        let row = Box::pin(measure_window(&subject, &client, *beside, idle.window)).await?;
+        rows.push(IdleRow { ranges, total_ranges: led, ..row });
+    }
+    if let Some(last) = rows.last_mut() {
+        last.failover = kill_one(&subject).await?;
+    }
+    Ok(rows)
+}
 
+/// Measures the nodes during one load. The caller adds the counts of ranges.
+async fn measure_window(
+    subject: &Subject,
+    client: &Client,
+    beside: Beside,
+    window: Duration,
+) -> Result<IdleRow> {
     let read = || async {
         subject.usages().await?.context("cannot read the resource usage of an external cluster")
     };
     let (before, sent_before) = (read().await?, subject.bytes_sent().unwrap_or_default());
     let started = Instant::now();
-    sleep(idle.window).await;
+    let puts = beside.run(client, window).await?;
+    sleep_until(started + window).await;
     let seconds = started.elapsed().as_secs_f64();
     let (after, sent_after) = (read().await?, subject.bytes_sent().unwrap_or_default());
 
     let cpu = before.iter().zip(&after);
     let sent = sent_before.iter().zip(&sent_after);
     Ok(IdleRow {
-        ranges,
-        total_ranges: led,
+        ranges: 0,
+        total_ranges: 0,
+        puts_per_second: puts as f64 / seconds,
         seconds,
         cpu_percent: cpu
             .map(|(before, after)| {
@@ -67,7 +121,7 @@ pub(crate) async fn measure(
             .collect(),
         resident: after.iter().map(|usage| usage.resident).collect(),
         sent_per_second: sent.map(|(before, after)| (after - before) as f64 / seconds).collect(),
-        failover: kill_one(&subject).await?,
+        failover: None,
     })
 }
 

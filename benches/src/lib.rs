@@ -43,6 +43,7 @@ mod workload;
 pub mod ycsb;
 mod zipf;
 
+pub use idle::Beside;
 pub use keys::Distribution;
 pub use report::{Figures, Report, Style};
 pub use request_options::RequestOptions;

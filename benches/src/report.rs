@@ -99,6 +99,8 @@ pub(crate) struct IdleRow {
     pub(crate) ranges: u32,
     /// The total number of ranges in the cluster.
     pub(crate) total_ranges: usize,
+    /// The rate of puts to one further range.
+    pub(crate) puts_per_second: f64,
     pub(crate) seconds: f64,
     /// In percent of one core.
     pub(crate) cpu_percent: Vec<f64>,
@@ -265,8 +267,15 @@ impl Report {
         if self.idle.is_empty() {
             return None;
         }
-        let header =
-            ["IDLE RANGES", "TOTAL", "CPU % OF A CORE", "RSS MiB", "SENT KiB/s", "FAILOVER s"];
+        let header = [
+            "IDLE RANGES",
+            "TOTAL",
+            "PUTS/S",
+            "CPU % OF A CORE",
+            "RSS MiB",
+            "SENT KiB/s",
+            "FAILOVER s",
+        ];
         let rows = self.idle.iter().map(|row| {
             let resident: Vec<f64> =
                 row.resident.iter().map(|bytes| *bytes as f64 / 1_048_576.0).collect();
@@ -274,6 +283,7 @@ impl Report {
             vec![
                 row.ranges.to_string(),
                 row.total_ranges.to_string(),
+                format!("{:.0}", row.puts_per_second),
                 list(&row.cpu_percent, 1),
                 list(&resident, 0),
                 list(&sent, 1),
@@ -367,6 +377,7 @@ impl IdleRow {
             "kind": "idle",
             "idle_ranges": self.ranges,
             "ranges": self.total_ranges,
+            "puts_per_second": self.puts_per_second,
             "seconds": self.seconds,
             "cpu_percent_by_node": self.cpu_percent,
             "resident_bytes_by_node": self.resident,
@@ -456,6 +467,7 @@ mod tests {
             idle: vec![IdleRow {
                 ranges: 64,
                 total_ranges: 66,
+                puts_per_second: 0.0,
                 seconds: 20.0,
                 cpu_percent: vec![1.25, 2.0],
                 resident: vec![100 << 20, 1 << 20],

@@ -11,6 +11,7 @@ use latitude_client::wire::CreateKeyspaceRequest;
 use crate::cluster::{Subject, Wiring};
 use crate::connection::Connection;
 use crate::idle;
+use crate::idle::Beside;
 use crate::keys::{Chooser, Distribution, Keys};
 use crate::load::{Common, Values, preload};
 use crate::measure::measure;
@@ -77,6 +78,8 @@ pub struct Load {
 pub struct Idle {
     /// The counts of additional ranges to measure, each in a new cluster.
     pub ranges: Vec<u32>,
+    /// The loads on one further range, which are measured in turn.
+    pub beside: Vec<Beside>,
     /// The length of the measurement window.
     pub window: Duration,
 }
@@ -103,7 +106,7 @@ async fn run_measurements(options: &Options, progress: Progress<'_>) -> Result<R
             bail!("--idle-ranges needs a temporary cluster: remove --to");
         };
         for ranges in &idle.ranges {
-            report.idle.push(Box::pin(idle::measure(clusters, idle, *ranges, progress)).await?);
+            report.idle.extend(Box::pin(idle::measure(clusters, idle, *ranges, progress)).await?);
         }
     }
     if let Some(wide) = &options.wide_area {

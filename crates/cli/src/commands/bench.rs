@@ -9,8 +9,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
 use latitude_bench::ycsb::{self, YcsbArgs};
 use latitude_bench::{
-    Distribution, Idle, Load, Options, RequestOptions, Scenario, Style, Target, TemporaryClusters,
-    WideArea, WideAreaPart, Workload,
+    Beside, Distribution, Idle, Load, Options, RequestOptions, Scenario, Style, Target,
+    TemporaryClusters, WideArea, WideAreaPart, Workload,
 };
 use latitude_types::Level;
 use tokio::signal::unix::{SignalKind, signal};
@@ -135,6 +135,16 @@ pub struct BenchArgs {
     /// Duration of the --idle-ranges measurement
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
     idle_window: Duration,
+    /// Puts to one further range during --idle-ranges, measured in turn: a trickle is one a second, and a flood has 64
+    /// clients
+    #[arg(
+        long,
+        value_name = "LOAD",
+        value_delimiter = ',',
+        default_value = "nothing",
+        requires = "idle_ranges"
+    )]
+    idle_beside: Vec<Beside>,
     /// Instead of running a workload, measure three regions with round trips of 80, 150 and 220 ms: strict
     /// requests, scans and traffic beside their limits, COUNT causal and eventual operations, the time until
     /// writes are folded, and the size of session tokens
@@ -283,7 +293,8 @@ fn options(args: BenchArgs) -> Result<Options, Failure> {
         Target::Running(args.to.iter().map(ToString::to_string).collect(), args.tls.client()?)
     };
     if !args.idle_ranges.is_empty() {
-        let idle = Idle { ranges: args.idle_ranges, window: args.idle_window };
+        let idle =
+            Idle { ranges: args.idle_ranges, beside: args.idle_beside, window: args.idle_window };
         return Ok(Options { target, load: None, idle: Some(idle), wide_area: None });
     }
     if let Some(operations) = args.wide_area {
