@@ -198,7 +198,7 @@ impl Group {
     }
 
     /// Whether the voters in this node's region are too few for a quorum.
-    fn needs_other_region(&self) -> bool {
+    pub fn needs_other_region(&self) -> bool {
         let voters = self.voters();
         let is_remote = |voter: &ReplicaId| self.network.transport.is_in_other_region(voter.node);
         !leaves_quorum(&voters, &voters.iter().copied().filter(is_remote).collect())

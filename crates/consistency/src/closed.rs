@@ -14,7 +14,8 @@
 //!
 //! Quorums intersect and clocks only rise, so every later leader assigns timestamps above c. This assumes
 //! nothing about clock skew. An applied commit timestamp is closed automatically, because commit timestamps
-//! rise in a log (INV-3).
+//! rise in a log (INV-3). In an idle range, any replica can check both conditions with one question to a quorum that
+//! includes the leader (`crates/node/src/replica/idle/rule.rs`).
 //!
 //! Source: closed timestamps of CockroachDB (follower reads) and safe time of Spanner, with an election
 //! quorum instead of a lease.

@@ -11,6 +11,8 @@
 //! timestamp up to max(a, closed), and none above a. So the read may happen at any timestamp from a to max(a,
 //! closed). It happens at max(s, a), which is in this interval unless s is above it. The session's next
 //! operation happens above that. Reads in different ranges are comparable, because commit timestamps are.
+//!
+//! The rows of one read are the same from the newest of them on. So a node may place the read there instead of at a.
 
 use std::time::Duration;
 

@@ -52,6 +52,7 @@ use tokio::time::Instant;
 use self::commit::{Transactions, monitor};
 use self::expiry::Expirer;
 use self::meters::Meters;
+use self::read::past::UsedRanges;
 use self::watch::keeper::{self, DeltaSignals};
 use self::watch::shared::SharedWatches;
 use self::write::claims::Claims;
@@ -89,8 +90,10 @@ pub(crate) struct Kv {
     /// The other reads of large collections, and the rows that they share.
     large_reads: Arc<Turns>,
     shared_rows: Arc<SharedRows>,
+    large_writes: Arc<Turns>,
     /// One permit for each transaction whose spans may be walked at a time.
     walks: Arc<Semaphore>,
+    used_ranges: Arc<UsedRanges>,
 }
 
 impl Kv {
@@ -112,7 +115,9 @@ impl Kv {
             queries: Arc::default(),
             large_reads: Arc::default(),
             shared_rows: Arc::default(),
+            large_writes: Arc::new(write::large::turns(&replicas.host)),
             walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
+            used_ranges: Arc::default(),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }

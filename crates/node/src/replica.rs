@@ -15,9 +15,11 @@ pub(crate) mod distant;
 mod floors;
 pub(crate) mod handle;
 pub(crate) mod holds;
+pub(crate) mod idle;
 pub(crate) mod lock_queue;
 pub(crate) mod log_room;
 pub(crate) mod lost_rows;
+pub(crate) mod preference;
 mod prompt_commits;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
@@ -30,6 +32,7 @@ mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_consensus::{Registry, SharedState, Snapshots};
 use latitude_storage::scrub::Report;
@@ -79,6 +82,7 @@ pub(crate) struct Replicas {
     /// The last reply with rows of the directory.
     served_directory: catalog_sync::LastReply,
     open: RwLock<BTreeMap<RangeId, Replica>>,
+    opened: AtomicU64,
 }
 
 impl Replicas {
@@ -109,6 +113,7 @@ impl Replicas {
             entry_budget: Arc::new(entry_budget),
             served_directory: Default::default(),
             open: RwLock::default(),
+            opened: AtomicU64::new(0),
         }
     }
 
@@ -120,11 +125,12 @@ impl Replicas {
         let heartbeats =
             self.registry.clone().drive(config.settings, config.limits.leaders_kept_awake);
         tasks.spawn("raft heartbeats", heartbeats);
-        tasks.every(
-            "closed timestamps",
-            closed_timestamps::REFRESH_EVERY,
-            closed_timestamps::refresher(Arc::clone(self)),
-        );
+        let mut refresh = closed_timestamps::refresher(Arc::clone(self));
+        let mut close_idle = idle::closer(Arc::clone(self));
+        tasks.every("closed timestamps", closed_timestamps::REFRESH_EVERY, move || {
+            refresh();
+            close_idle();
+        });
         tasks.spawn("store closed timestamps", closed_timestamps::stored::run(Arc::clone(self)));
         tasks.every("floors", floors::CLOSE_EVERY, floors::closer(Arc::clone(self)));
         tasks.spawn("scrub", scrub::run(Arc::clone(self)));
@@ -151,10 +157,16 @@ impl Replicas {
         self.open.read().len()
     }
 
+    /// How many replicas have been opened. A job that reads it before a visit of all replicas notices the later ones.
+    fn opened(&self) -> u64 {
+        self.opened.load(Ordering::SeqCst)
+    }
+
     /// Makes a replica reachable for requests.
     pub(crate) fn insert(&self, replica: Replica) {
         let range = replica.id();
         self.open.write().insert(range, replica);
+        self.opened.fetch_add(1, Ordering::SeqCst);
         self.met_floors.invalidate();
         if range == RangeId::META {
             self.cluster.catalog.set_local(true);

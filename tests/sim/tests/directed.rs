@@ -22,6 +22,7 @@ mod firewalls;
 mod full_pages;
 mod health;
 mod homes;
+mod idle_ranges;
 mod incidents;
 mod kept_logs;
 mod leaders;

@@ -12,6 +12,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use super::{Group, LogPosition};
 use crate::apply::point_read::{Base, Summary};
 use crate::apply::state_machine::{self, Progress};
+use crate::types::LeaderToken;
 
 /// Why there is no read index.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,6 +82,13 @@ impl Group {
     pub fn applied_position(&self) -> (LogPosition, CommitTimestamp) {
         let Progress { index, term, commit_ts, .. } = *self.progress.borrow();
         (LogPosition { term, index }, commit_ts)
+    }
+
+    /// The leadership and the index of the last entry in the log, if this replica has applied it.
+    pub fn applied_log_end(&self) -> Option<(LeaderToken, u64)> {
+        let last = self.log.vote_and_last().1?;
+        let is_applied = self.applied_position().0 == LogPosition::of(last);
+        is_applied.then(|| (LeaderToken::of(last.leader_id), last.index))
     }
 
     /// The range's current base. With a `key`, the caller may read only that key. A register then usually

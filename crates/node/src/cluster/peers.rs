@@ -26,6 +26,7 @@ pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ use latitude_directory::{CHANGES_LEVEL, LEVEL};
 use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
-use latitude_types::{Generation, NodeId};
+use latitude_types::{Generation, NodeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
@@ -93,6 +94,8 @@ pub(crate) struct PeerState {
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.
     pub(crate) is_disconnected: bool,
+    /// The newest commit timestamp that it is known to have, from a ping in either direction.
+    newest_commit: Timestamp,
     /// The time of its last reply to a ping.
     last_pong: Option<Instant>,
     /// The time of its last request.
@@ -208,6 +211,8 @@ struct Inner {
     silences: Mutex<Reachability>,
     /// Notified when a peer ends or returns from its end, or reports other suspects.
     new_evidence: Notify,
+    /// See [`Peers::raise_newest_commit`].
+    newest_commit: AtomicU64,
     offsets: Mutex<OffsetQuorum>,
     /// When this node's clock last disagreed with the majority.
     last_disagreement: Mutex<Option<Instant>>,
@@ -244,6 +249,7 @@ impl Peers {
             refusals: LogThrottle::default(),
             silences: Mutex::default(),
             new_evidence: Notify::new(),
+            newest_commit: AtomicU64::new(0),
             offsets: Mutex::default(),
             last_disagreement: Mutex::default(),
             relay_budget: tunnel::budget::Budget::new(
@@ -262,6 +268,12 @@ impl Peers {
     /// Resolves once there is news about the end of a peer, or about its suspects. Only one task may wait.
     pub(crate) async fn new_evidence(&self) {
         self.inner.new_evidence.notified().await;
+    }
+
+    /// Records the time of a commit, and returns the newest one that this node knows. Pings pass that on, because a peer
+    /// may have only idle ranges. Call it only from feature level 9 on.
+    pub(crate) fn raise_newest_commit(&self, time: Timestamp) -> Timestamp {
+        Timestamp(self.inner.newest_commit.fetch_max(time.0, Ordering::Relaxed)).max(time)
     }
 
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
@@ -361,6 +373,8 @@ impl Peers {
             state.level = greeting.feature_level;
             state.restores_folds = greeting.restores_folds;
             state.reports_health = greeting.reports_health;
+            // It may have restarted.
+            state.newest_commit = Timestamp::ZERO;
             state.is_stopping &= greeting.store_starts <= state.starts;
             state.starts = state.starts.max(greeting.store_starts);
         });

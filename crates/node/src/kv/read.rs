@@ -7,6 +7,7 @@ pub(crate) mod full;
 mod gaps;
 pub(super) mod locks;
 mod page;
+pub(super) mod past;
 mod rewind;
 mod sequential;
 mod staleness;
@@ -25,8 +26,8 @@ use latitude_range::{
 };
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, OriginTimestamps, RangeId,
-    Reason, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, KeySpan, KeyspaceId, Level, OriginTimestamps,
+    RangeId, Reason, Timestamp,
 };
 
 use self::locks::SnapshotLocks;
@@ -70,7 +71,8 @@ impl ReadEvidence {
 /// The effect of a read on its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SessionEffect {
-    /// Adds the rows' dependencies, and advances the session timestamp to the snapshot's.
+    /// Adds the rows' dependencies. At strict and in a log-only keyspace, also advances the session timestamp to the
+    /// snapshot's.
     InLog,
     /// Adds the rows' dependencies.
     Causal,
@@ -185,13 +187,23 @@ impl Serving<'_> {
             match effect {
                 SessionEffect::InLog => {
                     observed.add_to(session);
-                    session.observe_commit_ts(as_of);
+                    if !self.takes_effect_at_its_rows() {
+                        session.observe_commit_ts(as_of);
+                    }
                 }
                 SessionEffect::Causal => observed.add_to(session),
                 SessionEffect::Eventual => session.observe_clock(observed.clock()),
             }
         }
         session
+    }
+
+    /// Whether the session advances only to the newest row or tombstone that was read. The result is the same from then to
+    /// the snapshot, and a later session timestamp would be ahead of more replicas.
+    ///
+    /// In a log-only keyspace the result may differ, because the renewal of a lock leaves no timestamp in its row.
+    fn takes_effect_at_its_rows(&self) -> bool {
+        self.request.plan.level == Level::Sequential && self.handle.has_streams()
     }
 
     /// Sets the fields that only a full receipt has.

@@ -6,9 +6,9 @@
 //!   refresh, 150 ms ──┘                  └─ elsewhere: one message, answered when closed
 //! ```
 //!
-//! A range that was recently read on this node, or recently written, is refreshed periodically, so that its
-//! sequential reads need not wait. The requests of all due ranges are sent together, in one frame per node.
-//! An idle range costs nothing.
+//! A range that was recently read on this node is refreshed periodically, so that its reads can prove a staleness bound.
+//! The requests of all due ranges are sent together, in one frame per node. [`idle`] keeps the other ranges up with the
+//! newest commit. Below feature level 9, a range that was recently written is refreshed instead.
 
 pub(super) mod stored;
 
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::stored::StoredClosed;
-use super::Replicas;
+use super::{Replicas, idle};
 use crate::replica::proposer::not_leader;
 use crate::replica::single_flight::SingleFlight;
 
@@ -50,6 +50,8 @@ pub(crate) struct ClosedTimestamps {
 #[derive(Default)]
 struct State {
     times: ClosedTimes,
+    /// The closed timestamp in the store.
+    stored_time: Timestamp,
     /// The last sequential read.
     read: Option<Instant>,
     /// The last commit timestamp seen applied, and when.
@@ -72,8 +74,9 @@ impl ClosedTimestamps {
         replicas: Arc<Replicas>,
         range: RangeId,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let state: Arc<Mutex<State>> = Arc::default();
         let stored = StoredClosed::load(&replicas, range);
+        let stored_time = stored.map(StoredClosed::time).unwrap_or_default();
+        let state = Arc::new(Mutex::new(State { stored_time, ..State::default() }));
         let learn = Arc::clone(&state);
         let (requests, run) = SingleFlight::new(gone(), move || {
             let (replicas, learn) = (Arc::clone(&replicas), Arc::clone(&learn));
@@ -111,6 +114,16 @@ impl ClosedTimestamps {
         self.requests.call().await
     }
 
+    /// Adds a closed timestamp, which is stored only if a floor needs it.
+    pub(super) fn learn(&self, closed: Closed) {
+        self.state().times.learn(closed);
+    }
+
+    /// The closed timestamp that a restart would keep.
+    pub(super) fn stored_time(&self) -> Timestamp {
+        self.state().stored_time
+    }
+
     /// Requests a closed timestamp in the background.
     pub(crate) fn nudge(&self) {
         self.requests.nudge();
@@ -119,6 +132,10 @@ impl ClosedTimestamps {
     /// Records a read, which keeps the closed timestamp refreshed for [`IN_USE`].
     pub(crate) fn record_read(&self) {
         self.state().read = Some(Instant::now());
+    }
+
+    pub(super) fn was_read_recently(&self) -> bool {
+        self.state().read.is_some_and(|at| at.elapsed() < IN_USE)
     }
 
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
@@ -173,7 +190,7 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
             last = read[READ_MAX - 1].id();
         }
         read.iter().for_each(|handle| handle.closed_timestamps.nudge());
-        if unread.len() + busy <= UNREAD_MAX {
+        if unread.len() + busy <= UNREAD_MAX && !idle::is_enabled(&replicas) {
             unread.iter().for_each(|handle| handle.closed_timestamps.nudge());
         }
     }

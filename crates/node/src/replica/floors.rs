@@ -1,8 +1,10 @@
 //! Keeps this node's replicas above the floors of its rows and sessions.
 //!
 //! A floor is a dependency on every range of a keyspace, or of its homes in one region. An idle range meets it only with
-//! a closed timestamp, which needs the range's quorum. So the node requests these timestamps before a request needs them,
+//! a closed timestamp, which needs the range's quorum. So the node closes these timestamps before a request needs them,
 //! and stores them. It can then serve its rows in a region that is cut off, also after a restart.
+//!
+//! From feature level 9 on, [`super::idle`] usually closes them first, a hundred times as fast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,6 +108,37 @@ impl Replica {
 
 fn of_homes(floors: &Floors) -> impl Iterator<Item = (KeyspaceId, CommitTimestamp)> {
     floors.by_keyspace().iter().copied().filter(|(id, _)| is_home_scope(*id))
+}
+
+/// Finds the closed timestamps that a restart must not lose. Storing all of them would cost a row per range and second.
+#[derive(Default)]
+pub(super) struct StoredFloors {
+    /// The floors and the count of opened replicas, when the store met all floors.
+    met: Option<(Floors, u64)>,
+}
+
+impl StoredFloors {
+    /// The ranges that meet their floor in use only with a closed timestamp that is not stored.
+    pub(super) fn met_only_in_memory(&mut self, replicas: &Replicas) -> Vec<RangeId> {
+        let current = (replicas.shared.floors_in_use().get(), replicas.opened());
+        if self.met.as_ref() == Some(&current) {
+            return Vec::new();
+        }
+        let (floors, directory) = (&current.0, replicas.cluster.catalog.current());
+        let (mut ranges, mut is_met) = (Vec::new(), true);
+        for handle in replicas.all() {
+            let floor =
+                floors.of(handle.record.keyspace).max(handle.home_floor(&directory, floors));
+            if handle.group.applied_position().1 < floor
+                && handle.closed_timestamps.stored_time() < floor.time
+            {
+                is_met = false;
+                ranges.extend(handle.has_entries_up_to(floor).then(|| handle.id()));
+            }
+        }
+        self.met = is_met.then_some(current);
+        ranges
+    }
 }
 
 /// The periodic job that requests closed timestamps for the replicas below a floor. They take turns.

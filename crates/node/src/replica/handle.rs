@@ -11,12 +11,14 @@ use latitude_directory::RangeRecord;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_rpc::pb::v1::{self, Proof};
 use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Reason, Timestamp};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
 use crate::host::stages::Stage;
 use crate::replica::closed_timestamps::ClosedTimestamps;
+use crate::replica::idle::Inquiry;
 use crate::replica::lock_queue::LockQueue;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
@@ -43,6 +45,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) closes: SingleFlight<(LogPosition, Timestamp), Error>,
     pub(crate) leases: Leases,
     pub(crate) closed_timestamps: ClosedTimestamps,
+    pub(crate) inquiry: Mutex<Inquiry>,
     /// The tasks that [`Replica::stop`] aborts.
     pub(crate) tasks: Arc<[AbortHandle]>,
 }

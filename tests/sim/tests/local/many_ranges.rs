@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use latitude_client::{Error, Level, Operation, Reason, Session, wire};
 use latitude_consistency::Token;
+use latitude_rpc::pb::peer::Class;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 use latitude_types::RangeId;
@@ -42,7 +43,7 @@ fn wide_cluster_of(layout: Layout, ranges: usize, place: &[wire::RegionReplicas]
         };
         async move { Ok(host.client.admin().create_keyspace(request).await?) }
     });
-    // Until no range refreshes its closed timestamp because of a recent entry.
+    // Until all ranges are idle.
     wait(&mut cluster, 15);
     cluster
 }
@@ -65,6 +66,13 @@ fn import(cluster: &mut Cluster, ranges: usize) {
         Ok(session.token())
     });
     assert!(!decoded(&token.unwrap()).1.deps().floors.is_empty());
+}
+
+/// Delays the questions about idle ranges. [`HOME`] then closes only ten ranges a second, one by one.
+fn delay_questions(cluster: &mut Cluster) {
+    for other in [2, 3] {
+        cluster.delay_lane(HOME, other, Class::Stream, Duration::from_secs(5));
+    }
 }
 
 fn restart(cluster: &mut Cluster) {
@@ -144,11 +152,13 @@ fn every_row_of_64_ranges_is_served_in_a_cut_and_after_a_restart_in_it() {
 /// Cuts the node off as soon as it has the row `index`, and so before it meets that row's floor.
 fn cut_below_a_floor() -> (Cluster, Visitor) {
     let (mut cluster, mut visitor) = (wide_cluster(2, 40, &[]), Visitor::default());
+    delay_questions(&mut cluster);
     import(&mut cluster, 40);
     let eventual = wire::Command { level: wire::Level::Eventual as i32, ..get("index") };
     while visitor.send(&mut cluster, eventual.clone()).unwrap().receipt.unwrap().version.is_none() {
     }
     cluster.isolate(HOME);
+    cluster.remove_all_delays();
     (cluster, visitor)
 }
 
@@ -222,9 +232,11 @@ fn a_session_that_reads_many_ranges_after_a_restart_in_a_cut_gets_no_floor() {
 #[test]
 fn a_restarted_node_closes_timestamps_for_the_rows_that_it_applied_earlier() {
     let (mut cluster, mut visitor) = (wide_cluster(4, 64, &[]), Visitor::default());
+    delay_questions(&mut cluster);
     import(&mut cluster, 64);
     // Long enough to sync the rows, but not to close a timestamp in every range.
     wait(&mut cluster, 2);
+    cluster.remove_all_delays();
     restart(&mut cluster);
     wait(&mut cluster, 10);
     cluster.isolate(HOME);

@@ -38,7 +38,7 @@ use crate::host::tasks::spawn_detached;
 use crate::kv::read::full;
 use crate::kv::watch::poll;
 use crate::kv::{commit, own_writes};
-use crate::replica::distant;
+use crate::replica::{distant, idle};
 use crate::streams;
 
 /// The keepalives for a bulk frame that waits for the disk. After them, the disk counts as hung.
@@ -247,6 +247,7 @@ impl Peer {
             MessageKind::Fold => self.fold(call, body),
             MessageKind::Survey => self.survey(call),
             MessageKind::Reconciled => self.reconciled(call),
+            MessageKind::Idle => self.idle(call, &body),
         }
     }
 
@@ -314,6 +315,13 @@ impl Peer {
         Reply::Later(Box::pin(async move {
             call.outcome(distant::close_for(&replicas, call.range, voter).await)
         }))
+    }
+
+    fn idle(&self, call: Call, body: &Bytes) -> Reply {
+        Reply::Ready(match idle::answer(&self.control.replicas, body) {
+            Ok(answers) => call.success(answers),
+            Err(error) => call.failure(error),
+        })
     }
 
     fn pull(&self, call: Call, body: Bytes) -> Reply {

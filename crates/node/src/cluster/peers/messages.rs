@@ -1,6 +1,7 @@
 //! The requests that a node sends to a peer over the multiplexed stream, one method for each message kind.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -8,7 +9,7 @@ use futures::future::BoxFuture;
 use latitude_consensus::{Class, Transport, TransportError};
 use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::{peer as pb, v1};
-use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId};
+use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId, Timestamp};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -27,7 +28,9 @@ impl Peers {
         let sent = Instant::now();
         let sent_us = self.inner.host.clock.hybrid().physical_us();
         let to = ReplicaId { node, ..ReplicaId::default() };
-        let (kind, body) = (pb::MessageKind::Ping, Ping { pace }.encode());
+        let newest = Timestamp(self.inner.newest_commit.load(Ordering::Relaxed));
+        let newest_commit = (newest > self.state(node).newest_commit).then_some(newest);
+        let (kind, body) = (pb::MessageKind::Ping, Ping { newest_commit, pace }.encode());
         let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
         let received = Instant::now();
         self.prepare_forwarding(node);
@@ -35,6 +38,7 @@ impl Peers {
         self.update_round_trip(node, |state| state.observe_ping(sent, received));
         self.update_state(node, |state| {
             state.pings_since_request = state.pings_since_request.saturating_add(1);
+            state.newest_commit = state.newest_commit.max(newest_commit.unwrap_or_default());
         });
         if let Some(pong) = Pong::decode(&body) {
             let received_us = self.inner.host.clock.hybrid().physical_us();
@@ -79,7 +83,7 @@ impl Peers {
         }
     }
 
-    /// Records the pace in a peer's ping, and returns the reply.
+    /// Records the pace and the newest commit in a peer's ping, and returns the reply.
     pub(crate) fn on_ping(&self, node: NodeId, body: &[u8], declines_leaders: bool) -> Bytes {
         if let Some(Suspects(suspects)) = Suspects::decode(body) {
             self.on_suspects(node, suspects);
@@ -92,10 +96,15 @@ impl Peers {
             return Bytes::copy_from_slice(body);
         }
         let physical_us = self.inner.host.clock.hybrid().physical_us();
-        let Some(Ping { pace }) = Ping::decode(body) else {
+        let Some(Ping { newest_commit, pace }) = Ping::decode(body) else {
             return Pong { physical_us, ..Pong::default() }.encode();
         };
-        self.update_state(node, |state| state.pace = pace.map(|pace| (Instant::now(), pace)));
+        let newest_commit = newest_commit.unwrap_or_default();
+        self.raise_newest_commit(newest_commit);
+        self.update_state(node, |state| {
+            state.pace = pace.map(|pace| (Instant::now(), pace));
+            state.newest_commit = state.newest_commit.max(newest_commit);
+        });
         let suspects = self.silences().reported_by(self.own()).into_iter().collect();
         Pong { physical_us, suspects, declines_leaders }.encode()
     }
@@ -111,6 +120,16 @@ impl Peers {
         let (kind, body) = (pb::MessageKind::Close, request.encode_to_vec().into());
         let body = self.queue(kind, to, range, Class::Heartbeat, body).await?;
         pb::Closed::decode(body).map_err(|error| TransportError(format!("{leader}: {error}")))
+    }
+
+    /// Asks a node whether its voters of some ranges are idle. The call is queued before the future is polled.
+    pub(crate) fn ask_idle(
+        &self,
+        node: NodeId,
+        questions: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Idle, to, RangeId(0), Class::Stream, questions)
     }
 
     /// Requests the next stretch of a stream of local writes. Pulls are sent in the order of these calls.

@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use latitude_placement::slowness::Speed;
-use latitude_types::NodeId;
+use latitude_types::{NodeId, Timestamp};
 use rand::Rng;
 
 /// The first byte of a ping. An older release only checks that the body is not empty.
 const WITH_SUSPECTS: u8 = 1;
 /// The first byte of [`Suspects`].
 const SUSPECTS: u8 = 4;
+/// The first byte of a ping that begins with a commit timestamp. It needs feature level 9: an older release would
+/// mistake the timestamp for a speed.
+const WITH_COMMIT: u8 = 5;
 /// An optional byte after the suspects. An older release ignores it, because it is no whole id.
 const DECLINES: u8 = 1;
 /// The length of a padded ping. It exceeds a jumbo frame.
@@ -42,6 +45,8 @@ impl Padded {
 /// A periodic ping.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Ping {
+    /// The newest commit timestamp that the sender knows, unless the receiver has it already.
+    pub(super) newest_commit: Option<Timestamp>,
     /// The sender's speed. It is pushed, because the polls of a starved node time out.
     pub(super) pace: Option<Speed>,
 }
@@ -52,18 +57,27 @@ impl Ping {
             .pace
             .iter()
             .flat_map(|pace| [pace.sync_ms, pace.stalled_percent, pace.written_kib_per_second]);
-        std::iter::once(WITH_SUSPECTS).chain(numbers.flat_map(u32::to_be_bytes)).collect()
+        let first = if self.newest_commit.is_some() { WITH_COMMIT } else { WITH_SUSPECTS };
+        let commit = self.newest_commit.into_iter().flat_map(|time| time.0.to_be_bytes());
+        std::iter::once(first).chain(commit).chain(numbers.flat_map(u32::to_be_bytes)).collect()
     }
 
     /// `None` for an empty body. A later release may append fields.
     pub(super) fn decode(body: &[u8]) -> Option<Self> {
-        let (numbers, _) = body.get(1..)?.as_chunks::<4>();
+        let (newest_commit, rest) = match body.split_first()? {
+            (&WITH_COMMIT, rest) => {
+                let (time, rest) = rest.split_first_chunk()?;
+                (Some(Timestamp(u64::from_be_bytes(*time))), rest)
+            }
+            (_, rest) => (None, rest),
+        };
+        let (numbers, _) = rest.as_chunks::<4>();
         let pace = numbers.first_chunk::<3>().map(|numbers| {
             let [sync_ms, stalled_percent, written_kib_per_second] =
                 numbers.map(u32::from_be_bytes);
             Speed { sync_ms, stalled_percent, written_kib_per_second }
         });
-        Some(Self { pace })
+        Some(Self { newest_commit, pace })
     }
 }
 
@@ -120,12 +134,24 @@ mod tests {
     fn a_ping_appends_its_pace_to_the_byte_of_earlier_releases() {
         let bytes = [1, 0, 0, 1, 0, 0, 0, 0, 2, 0, 0, 0, 3, 9];
         let pace = Speed { sync_ms: 256, stalled_percent: 2, written_kib_per_second: 3 };
-        assert_eq!(Ping { pace: None }.encode()[..], bytes[..1]);
-        assert_eq!(Ping { pace: Some(pace) }.encode()[..], bytes[..13]);
+        assert_eq!(Ping { newest_commit: None, pace: None }.encode()[..], bytes[..1]);
+        assert_eq!(Ping { newest_commit: None, pace: Some(pace) }.encode()[..], bytes[..13]);
         for len in 0..=bytes.len() {
-            let ping = Ping { pace: (len >= 13).then_some(pace) };
+            let ping = Ping { newest_commit: None, pace: (len >= 13).then_some(pace) };
             assert_eq!(Ping::decode(&bytes[..len]), (len > 0).then_some(ping));
         }
+    }
+
+    #[test]
+    fn a_commit_timestamp_precedes_the_pace() {
+        let bytes = [5, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3];
+        let pace = Speed { sync_ms: 1, stalled_percent: 2, written_kib_per_second: 3 };
+        for (len, pace) in [(9, None), (21, Some(pace))] {
+            let ping = Ping { newest_commit: Some(Timestamp(258)), pace };
+            assert_eq!(ping.encode()[..], bytes[..len]);
+            assert_eq!(Ping::decode(&bytes[..len]), Some(ping));
+        }
+        assert_eq!(Ping::decode(&bytes[..8]), None);
     }
 
     #[test]
@@ -136,7 +162,7 @@ mod tests {
             assert_eq!(suspects.encode()[..], bytes[..=4 * count]);
             assert_eq!(Suspects::decode(&suspects.encode()), Some(suspects));
         }
-        assert_eq!(Suspects::decode(&Ping { pace: None }.encode()), None);
+        assert_eq!(Suspects::decode(&Ping { newest_commit: None, pace: None }.encode()), None);
         assert_eq!(Suspects::decode(&[]), None);
     }
 
@@ -163,7 +189,7 @@ mod fuzz {
 
     #[test]
     fn any_body_is_decoded_or_rejected() {
-        latitude_kit::fuzz::fuzz([vec![1u8; 17], vec![4u8; 9]], |body| {
+        latitude_kit::fuzz::fuzz([vec![1u8; 17], vec![4u8; 9], vec![5u8; 21]], |body| {
             if let Some(suspects) = Suspects::decode(body) {
                 assert_eq!(Suspects::decode(&suspects.encode()), Some(suspects));
             }

@@ -94,7 +94,7 @@ impl Serving<'_> {
             let handle = self.handle;
             // This comes first, so that the history has the rows of any time that the read may choose.
             handle.group.feed().keep_history();
-            let is_listed = moment.is_listed(handle.id());
+            let (is_listed, reads_past) = (moment.is_listed(handle.id()), self.enter_past(moment));
             if moment.level() == Level::Sequential {
                 handle.closed_timestamps.record_read();
                 handle.group.wake();
@@ -105,6 +105,9 @@ impl Serving<'_> {
             self.reach(moment.time()).await?;
             if is_listed {
                 return Ok(moment.time());
+            }
+            if reads_past && let Some(time) = self.time_in_past(moment) {
+                return Ok(time);
             }
             // The entries come first, because they may admit an origin at which the session has written.
             self.fold_session(moment).await?;

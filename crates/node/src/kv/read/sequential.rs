@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   applied, closed ─▶ one snapshot: value, last commit a ─▶ s ≤ max(a, closed), fresh enough? ─ yes ─▶ answer
-//!          ▲                                                           │ no                     session: max(s, a)
+//!          ▲                                                           │ no                     session: max(s, rows)
 //!          └── apply the log up to it ◀── request a closed timestamp ──┘
 //! ```
 //!

@@ -12,6 +12,7 @@ use latitude_types::{RangeId, Timestamp};
 use tokio::time::sleep;
 
 use crate::replica::Replicas;
+use crate::replica::floors::StoredFloors;
 
 const STORE_EVERY: Duration = Duration::from_secs(1);
 
@@ -27,6 +28,10 @@ impl StoredClosed {
     pub(super) fn load(replicas: &Replicas, range: RangeId) -> Option<Self> {
         let row = replicas.host.engine.get(Column::Node, &key::node::closed(range)).ok()??;
         Self::decode(&row, replicas.cluster.id()?.incarnation)
+    }
+
+    pub(super) fn time(self) -> Timestamp {
+        self.time
     }
 
     /// The timestamp, if a replica at this position has reached it.
@@ -52,11 +57,13 @@ impl StoredClosed {
 
 /// Stores the new closed timestamps every [`STORE_EVERY`] until the node stops.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
+    let mut floors = StoredFloors::default();
     loop {
         sleep(STORE_EVERY).await;
         let Some(cluster) = replicas.cluster.id() else { continue };
-        let ranges = std::mem::take(&mut *replicas.newly_closed.lock());
-        let mut batch = Batch::new();
+        let mut ranges = std::mem::take(&mut *replicas.newly_closed.lock());
+        ranges.extend(floors.met_only_in_memory(&replicas));
+        let (mut batch, mut written) = (Batch::new(), Vec::new());
         for handle in ranges.iter().filter_map(|range| replicas.get(*range)) {
             let (applied, last_commit_ts) = handle.group.applied_position();
             let (reached, has_more) = {
@@ -73,6 +80,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
                     key::node::closed(handle.id()),
                     row.encode(cluster.incarnation),
                 );
+                written.push((handle, closed.time));
             }
         }
         if batch.is_empty() {
@@ -81,7 +89,12 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
         if let Err(error) = replicas.host.engine.write(batch) {
             tracing::warn!(%error, "cannot store closed timestamps; will retry");
             replicas.newly_closed.lock().extend(ranges);
-        } else if replicas.host.committer.durable().await.is_err() {
+            continue;
+        }
+        for (handle, time) in written {
+            handle.closed_timestamps.state().stored_time = time;
+        }
+        if replicas.host.committer.durable().await.is_err() {
             // A failed sync stops the node.
             return;
         }

@@ -17,8 +17,8 @@ use super::super::script::{
     SECOND, Script, command, get, layout, play, put, quiet, regions, split_at,
 };
 use super::{
-    DELAY, TRANSFER, commit, fill, get_many, half_finished, scan_from, sequential, strict, text,
-    with_slow_link,
+    DELAY, Nodes, TRANSFER, commit, fill, get_many, half_finished, is_locked, scan_from,
+    sequential, strict, text, with_slow_link,
 };
 
 /// The client of one function.
@@ -306,6 +306,89 @@ fn between_regions_the_idle_ranges_of_a_scan_share_one_round_trip() {
             ensure!(took < 3 * ROUND_TRIP, "{level}, full {is_full}: {took:?}");
         }
         Ok(())
+    });
+}
+
+/// Makes a node keep the histories of both ranges, and refresh their closed timestamps.
+async fn warm_up(script: &Script, node: u32) -> Result<()> {
+    Function::new(script, node, Level::Sequential).get(&["a", "x"], "old old").await?;
+    sleep(SECOND / 2).await;
+    Ok(())
+}
+
+#[test]
+fn between_regions_a_sequential_function_reads_from_before_an_open_lock() {
+    with_slow_link(regions(52), async |script, nodes| {
+        warm_up(script, nodes.a).await?;
+        half_finished(script, nodes, TRANSFER, async || {
+            let mut function = Function::new(script, nodes.a, Level::Sequential);
+            let mut in_session = function.clone();
+            function.get(&["a"], "old").await?;
+            function.get(&["x"], "old").await?;
+
+            // A session that has seen the transaction waits for its other half.
+            in_session.token = script.send(nodes.a, Level::Sequential, get("a")).await?.token;
+            in_session.get(&["a"], "new").await?;
+            in_session.get(&["x"], "new").await
+        })
+        .await
+    });
+}
+
+#[test]
+fn between_regions_a_later_range_is_rewound_only_with_a_history_and_a_recent_moment() {
+    play(regions(53), split_at(&["m"]), async |script| {
+        let Nodes { x: node, .. } = fill(script).await?;
+        let begin = || Function::new(script, node, Level::Sequential);
+        let write = async |key, value| {
+            anyhow::Ok(script.send(node, Level::Strict, put(key, value)).await?.token)
+        };
+        // The first function finds no history, and the second one does. Both see their sessions' writes.
+        for (value, expected) in [("1", "again"), ("2", "1")] {
+            let mut function = Function { token: write("a", value).await?, ..begin() };
+            function.get(&["a"], value).await?;
+            write("x", value).await?;
+            function.get(&["x"], expected).await?;
+        }
+
+        // Only a strict function keeps the history of x, so the idle range of a gives an old moment.
+        sleep(8 * SECOND).await;
+        Function::new(script, node, Level::Strict).get(&["x"], "2, exact").await?;
+        sleep(3 * SECOND).await;
+        let mut function = begin();
+        function.get(&["a"], "2").await?;
+        function.get(&["x"], "again").await?;
+        function.get(&["x"], "2").await?;
+
+        // A local write is folded after the moment.
+        let token = write("a", "3").await?;
+        let own = wire::Command { token, ..command(Level::Causal, put("x", "own")) };
+        let mut function = Function { token: script.host.send(node, own).await?.token, ..begin() };
+        function.get(&["a"], "3").await?;
+        function.get(&["x"], "again").await?;
+        function.get(&["x"], "own").await
+    });
+}
+
+#[test]
+fn between_regions_a_stuck_lock_holds_functions_back_for_at_most_a_second() {
+    play(regions(54), split_at(&["m"]), async |script| {
+        let nodes = fill(script).await?;
+        // The third node gets the lock of x, but neither its end nor any later entry of that range.
+        let node = nodes.coordinator;
+        let stick = async {
+            script.until("x is locked", move |cluster| is_locked(cluster, node, "x")).await?;
+            script.on(move |cluster| cluster.partition(nodes.x, node)).await;
+            anyhow::Ok(())
+        };
+        warm_up(script, node).await?;
+        script.on(move |cluster| cluster.delay(nodes.a, nodes.x, DELAY)).await;
+        try_join!(Box::pin(commit(script, nodes.a, TRANSFER)), stick)?;
+        sleep(SECOND).await;
+        script.send(nodes.a, Level::Strict, put("b", "later")).await?;
+        sleep(SECOND).await;
+        ensure!(script.on(move |cluster| is_locked(cluster, node, "x")).await, "x is free");
+        Function::new(script, node, Level::Sequential).get(&["a", "b"], "new later").await
     });
 }
 
