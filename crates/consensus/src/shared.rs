@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use latitude_range::FoldCacheTable;
+use latitude_range::VersionTable;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -20,8 +20,7 @@ use crate::snapshot::SnapshotSettings;
 pub struct SharedState {
     background: Arc<BackgroundBudget>,
     stages: Stages,
-    /// A replica starts a new section of it whenever it installs a snapshot.
-    pub(crate) fold_cache: Arc<FoldCacheTable>,
+    pub(crate) versions: Arc<VersionTable>,
     /// One permit for each replica that may apply changes of large collections at a time. No request uses them.
     pub(crate) large_applies: Arc<Semaphore>,
     change_buffers: ChangeBuffers,
@@ -46,7 +45,7 @@ impl SharedState {
         Self {
             background: Arc::new(background),
             stages: Stages::default(),
-            fold_cache: Arc::default(),
+            versions: Arc::default(),
             large_applies: Arc::new(Semaphore::new((threads / 2).max(2))),
             change_buffers: ChangeBuffers::default(),
             expiry_hints: Arc::default(),

@@ -29,6 +29,16 @@ const IN_OVERLAY: usize = 384;
 /// The fields of an encoded delta, from its version to its key.
 type Head<'a> = (u8, NodeId, Timestamp, RangeId, CommitTimestamp, KeyspaceId, &'a [u8]);
 
+/// The fields of an encoded delta after its operation, without its dependencies.
+type Tail = (OperationId, Level, Vec<OperationId>, Vec<Extension>);
+
+/// The first two variants of [`Op`], without a copy. No other variant decodes.
+#[derive(Deserialize)]
+enum Overwrite<'a> {
+    Put(#[expect(dead_code, reason = "the value is only skipped")] &'a [u8]),
+    Delete,
+}
+
 /// One local write, as its origin accepted it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Delta {
@@ -110,6 +120,13 @@ impl Delta {
     /// The key of an encoded delta, whose checksum and version are not verified.
     pub(crate) fn unverified_key_of(bytes: &[u8]) -> Option<&[u8]> {
         postcard::from_bytes::<Head<'_>>(bytes).ok().map(|(.., key)| key)
+    }
+
+    /// The birth of an encoded put or delete without a TTL, whose checksum and version are not verified.
+    pub(crate) fn birth_of_overwrite(bytes: &[u8]) -> Option<Timestamp> {
+        let (.., (id, .., extensions)): (Head<'_>, Overwrite<'_>, Tail) =
+            postcard::from_bytes(bytes).ok()?;
+        extension::number(&extensions, extension::TTL).is_none().then_some(id.birth)
     }
 
     /// The origin timestamp of an encoded delta, whose checksum is not verified.

@@ -51,6 +51,8 @@ pub enum EntryKind {
     KeepingSweep = 16,
     /// Raises the range's feature level.
     RaiseLevel = 17,
+    /// From here on, a fold that wins a register replaces its dependencies. Since feature level 9.
+    ReplaceDeps = 18,
 }
 
 /// A log entry.
@@ -92,6 +94,9 @@ pub enum Body {
     Expire(Expire),
     /// Kind [`EntryKind::RaiseLevel`]: later entries are applied by the rules of at least this level.
     RaiseLevel(u32),
+    /// Kind [`EntryKind::ReplaceDeps`]: later folds [replace dependencies](crate::Rules::folds_replace_deps). It also
+    /// raises the range to [`LOSING_FOLDS_LEVEL`](crate::LOSING_FOLDS_LEVEL), so that only winners change a register.
+    ReplaceDeps,
 }
 
 /// A node's admission as an origin. Entries that change an origin carry it, so that a late entry has no
@@ -272,6 +277,7 @@ impl Entry {
             Body::Audit(_) => EntryKind::Audit,
             Body::Split(_) => EntryKind::Split,
             Body::RaiseLevel(_) => EntryKind::RaiseLevel,
+            Body::ReplaceDeps => EntryKind::ReplaceDeps,
         };
         let head = (kind as u8, header);
         let bytes = match &self.body {
@@ -290,6 +296,7 @@ impl Entry {
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
             Body::Split(split) => codec::encode(VERSION, &(head, split)),
             Body::RaiseLevel(level) => codec::encode(VERSION, &(head, level)),
+            Body::ReplaceDeps => codec::encode(VERSION, &head),
         };
         bytes.into()
     }
@@ -313,11 +320,12 @@ impl Entry {
         const EXPIRE: u8 = EntryKind::Expire as u8;
         const KEEPING: u8 = EntryKind::KeepingSweep as u8;
         const RAISE: u8 = EntryKind::RaiseLevel as u8;
+        const REPLACE: u8 = EntryKind::ReplaceDeps as u8;
         match bytes {
             [
                 VERSION,
                 kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT | EXPIRE | KEEPING
-                | RAISE),
+                | RAISE | REPLACE),
                 rest @ ..,
             ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
@@ -332,6 +340,9 @@ impl Entry {
                     }
                     EXPIRE => Body::Expire(Expire::decode(rest)?),
                     RAISE => Body::RaiseLevel(codec::decode_to_end("log entry", rest)?),
+                    REPLACE => {
+                        codec::decode_to_end("log entry", rest).map(|()| Body::ReplaceDeps)?
+                    }
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),
                     SEALED => {

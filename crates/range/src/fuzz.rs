@@ -168,6 +168,7 @@ fn entries() -> Vec<Entry> {
         write(extended()),
         Body::Audit(Audit { format: 1 }),
         Body::RaiseLevel(crate::LOSING_FOLDS_LEVEL),
+        Body::ReplaceDeps,
     ]);
     bodies.into_iter().map(|body| entry(1_000, body)).collect()
 }

@@ -20,7 +20,7 @@
 //! | stored formats | `entry`, `thin`, `command`, `extension`, `delta`, `row`, `meta`, `codec` |
 //! | applying an entry (start here) | `range`, `staged`, `open_rows`, `read_set`, `merge`, `split`, `result` |
 //! | retried writes | `ids`, `id_rows` |
-//! | local writes | `overlay`, `fold`, `fold_cache` |
+//! | local writes | `overlay`, `fold`, `version_bounds` |
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
@@ -42,7 +42,6 @@ mod expiry;
 mod extension;
 mod feed;
 mod fold;
-mod fold_cache;
 #[cfg(test)]
 mod fuzz;
 mod garbage;
@@ -81,6 +80,7 @@ mod sweep_cursor;
 mod thin;
 mod touch;
 mod transaction;
+mod version_bounds;
 
 pub use audit::{AUDIT_FORMAT, Audited, Auditor, differing};
 pub use changes::{Budget, Buffered, Cause, Change, ChangeBuffer, ENTRY_CHANGES_MAX};
@@ -97,7 +97,6 @@ pub use expiry::EXPIRE_KEYS_MAX;
 pub use extension::Extension;
 pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
-pub use fold_cache::{FoldCache, FoldCacheTable};
 pub use garbage::{Garbage, GarbageRow};
 pub use growth::{Prospect, counted_bytes};
 pub use history::{History, Replaced, Rewind};
@@ -108,7 +107,9 @@ pub use latitude_crdt::{
     Content, Edit, Element, Expected, Listing, Load, LockOp, Op, OpError, Returns, Sibling,
     Touched, Traits, Value, ValueType,
 };
-pub use meta::{FEATURE_LEVEL, LOCKS_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};
+pub use meta::{
+    FEATURE_LEVEL, LOCKS_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta, Rules,
+};
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};
 pub use query::{Query, Reduction};
@@ -128,3 +129,4 @@ pub use step::{Abort, Attempt, Outcome, Prepare, Reads, Step, Vote};
 pub use sweep::{Remaining, SweepPlan};
 pub use sweep_cursor::{SweepCursor, SweepStep};
 pub use thin::ThinEntry;
+pub use version_bounds::{VersionBounds, VersionTable};

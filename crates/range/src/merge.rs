@@ -16,10 +16,9 @@ use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::Operation;
 use crate::expiry::Lifetime;
-use crate::fold_cache::FoldCache;
 use crate::id_rows::StagedIds;
 use crate::injected;
-use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta};
+use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta, Rules};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::{FOLDED, ValueRow};
 use crate::staged::Staged;
@@ -29,8 +28,8 @@ use crate::staged::Staged;
 pub(crate) struct MergeContext {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) value_type: ValueType,
-    /// The range's feature level at this position.
-    pub(crate) feature_level: u32,
+    /// The range's rules at this position.
+    pub(crate) rules: Rules,
     /// The time of the latest tombstone that a sweep has dropped.
     pub(crate) swept: Timestamp,
     pub(crate) at: WritePosition,
@@ -73,8 +72,6 @@ impl From<ValueRow> for Stored {
 struct Target<'a> {
     key: &'a Key,
     row_key: Vec<u8>,
-    /// Only folds into registers use the cache.
-    cache: Option<&'a FoldCache>,
     /// Whether the old row is still staged or stored, so that a history can keep it.
     is_readable: bool,
 }
@@ -104,9 +101,9 @@ impl Loaded {
 
 impl MergeContext {
     pub(crate) fn new(meta: &RangeMeta, commit_ts: CommitTimestamp, ordinal: u32) -> Self {
-        let RangeMeta { keyspace, value_type, feature_level, gc_commit_ts, .. } = *meta;
+        let RangeMeta { keyspace, value_type, rules, gc_commit_ts, .. } = *meta;
         let at = WritePosition { commit_ts, ordinal };
-        Self { keyspace, value_type, feature_level, swept: gc_commit_ts.time, at }
+        Self { keyspace, value_type, rules, swept: gc_commit_ts.time, at }
     }
 
     /// Applies a log write whose id is new and whose key is in a range with this span.
@@ -243,11 +240,26 @@ impl MergeContext {
         self.value_type == ValueType::Register && write.logged.is_some() && replaces_value(write.op)
     }
 
+    /// Whether the write is a fold whose row, if it wins, has no part of the old one. The other order of the two
+    /// writes gives the same row, because a fold that loses adds no dependencies.
+    fn replaces_if_it_wins(&self, write: &Write<'_>) -> bool {
+        self.rules.folds_replace_deps
+            && self.value_type == ValueType::Register
+            && write.logged.is_none()
+            && replaces_value(write.op)
+    }
+
+    /// Whether a fold needs no old row, because the replica's bounds prove that it replaces that row.
+    fn wins_unread(&self, row_key: &[u8], write: &Write<'_>, staged: &Staged<'_>) -> bool {
+        self.replaces_if_it_wins(write)
+            && staged.bounds.is_some_and(|bounds| bounds.is_beaten_by(row_key, write.time().time))
+    }
+
     /// Whether a write leaves the row as it is: the fold of a register's older write, or of a second copy of its
     /// latest one. Watches, backups and conditions would take a new commit timestamp for a change. No reader of the
     /// row sees an effect of this fold, so none needs its dependencies.
     fn keeps(&self, row: &ValueRow, write: &Write<'_>) -> bool {
-        (self.feature_level >= LOSING_FOLDS_LEVEL || row.touched().is_some())
+        (self.rules.level >= LOSING_FOLDS_LEVEL || row.touched().is_some())
             && self.value_type == ValueType::Register
             && write.logged.is_none()
             && write.time() <= row.version
@@ -264,10 +276,7 @@ impl MergeContext {
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
-        let cache = staged
-            .cache
-            .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
-        let mut target = Target { key, row_key, cache, is_readable: true };
+        let mut target = Target { key, row_key, is_readable: true };
         let loaded = match staged.keeps_open(self.value_type) {
             true => self.load_open(&mut target, write, staged)?,
             false => self.load(&target, write, ttl_ms, staged)?,
@@ -277,6 +286,9 @@ impl MergeContext {
             Loaded::Full => return Ok(Merged::Full),
             Loaded::Previous { state, deps, lifetime } => (state, deps, lifetime),
         };
+        // A replica that has read the row must drop its dependencies like one that has not (INV-9).
+        let replaces = self.replaces_if_it_wins(write) && state.version < Some(write.time());
+        let old_deps = old_deps.filter(|_| !replaces);
         let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
         let outcome = state.merge(self.value_type, write, &mut ids).map_err(into_apply_error)?;
         match outcome {
@@ -326,8 +338,7 @@ impl MergeContext {
         Ok(Loaded::previous(row, lifetime))
     }
 
-    /// Reads as much of the old row as the write needs. Takes the key out of the cache, and expires a due register
-    /// that it reads for its value.
+    /// Reads as much of the old row as the write needs. Expires a due register that it reads for its value.
     fn load(
         &self,
         target: &Target<'_>,
@@ -335,11 +346,9 @@ impl MergeContext {
         ttl_ms: Option<u64>,
         staged: &mut Staged<'_>,
     ) -> Result<Loaded, ApplyError> {
-        let superseded = target
-            .cache
-            .and_then(|cache| cache.take(&target.row_key))
-            .filter(|(version, _)| *version < write.time() && ttl_ms.is_none());
-        let found = match self.overwrites(write) || superseded.is_some() {
+        let is_blind = self.overwrites(write)
+            || ttl_ms.is_none() && self.wins_unread(&target.row_key, write, staged);
+        let found = match is_blind {
             true => None,
             false => self.current(target.key, staged)?,
         };
@@ -355,12 +364,7 @@ impl MergeContext {
             true => Lifetime::of(self.stored(target.key, staged)?.as_ref()),
             false => Lifetime::of(found.as_ref()),
         };
-        Ok(match superseded {
-            Some((_, deps)) => {
-                Loaded::Previous { state: State::default(), deps: Some(deps), lifetime }
-            }
-            None => Loaded::previous(found, lifetime),
-        })
+        Ok(Loaded::previous(found, lifetime))
     }
 
     /// Stages the row after a touch. That is a change, although a register keeps its version.
@@ -375,11 +379,12 @@ impl MergeContext {
         let mut row = ValueRow { commit_ts: self.at.commit_ts, ordinal: self.at.ordinal, ..row };
         staged.fit_in_row(&mut row.deps);
         let row_key = key::base::value_key(self.keyspace, key);
-        let target = Target { key, row_key, cache: None, is_readable: true };
+        let target = Target { key, row_key, is_readable: true };
         self.store(target, row, Lifetime { version: None, expires: old_expiry }, cause, staged);
     }
 
-    /// Stages the new row with its hint and its change. If it is already due, stages its tombstone.
+    /// Stages the new row with its hint and its change. If it is already due, stages its tombstone. Every new version
+    /// of a key passes through here.
     fn store(
         &self,
         target: Target<'_>,
@@ -388,7 +393,10 @@ impl MergeContext {
         cause: Cause,
         staged: &mut Staged<'_>,
     ) -> Stored {
-        let Target { key, row_key, cache, is_readable } = target;
+        let Target { key, row_key, is_readable } = target;
+        if let Some(bounds) = staged.bounds.filter(|_| self.value_type == ValueType::Register) {
+            bounds.raise(&row_key, &row);
+        }
         if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
             return self.expire(key, row, staged).into();
         }
@@ -415,10 +423,7 @@ impl MergeContext {
             staged.put_open(row_key, row);
             return stored;
         } else {
-            staged.put(row_key.clone(), row.encode());
-            if let Some(cache) = cache {
-                cache.insert(&row_key, row.version, &row.deps);
-            }
+            staged.put(row_key, row.encode());
         }
         row.into()
     }

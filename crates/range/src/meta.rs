@@ -20,6 +20,8 @@ const FIRST_LEVEL: u32 = 1;
 pub const LOSING_FOLDS_LEVEL: u32 = 2;
 /// A range has this level from its first yes vote on. So a version that would ignore its locks cannot apply its log.
 pub const LOCKS_LEVEL: u32 = 3;
+/// The bit of [`Rules::folds_replace_deps`] in the stored number.
+const REPLACES_DEPS_BIT: u32 = 1 << 8;
 
 /// A range's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,8 +52,43 @@ pub struct RangeMeta {
     pub gc_commit_ts: CommitTimestamp,
     /// The dependencies of the dropped tombstones.
     pub gc_deps: Dependencies,
-    /// Selects the rules by which entries are applied. It is not the feature level of the cluster.
-    pub feature_level: u32,
+    /// The rules by which entries are applied.
+    #[serde(rename = "feature_level")]
+    pub rules: Rules,
+}
+
+/// The rules of a range. Only its log changes them, so all replicas switch at one position (INV-9).
+///
+/// They are stored as one number, also in snapshots and in the files of a recovery. A release that knows only the level
+/// reads a flag as a level that it lacks, and does not apply the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(from = "u32", into = "u32")]
+pub struct Rules {
+    /// The feature level of the range, which is not that of the cluster.
+    pub level: u32,
+    /// Whether a fold that wins a register replaces the row's dependencies, instead of adding its own. This is no
+    /// level, because one above [`LOCKS_LEVEL`] would mean that the range [has had locks](RangeMeta::has_had_locks).
+    pub folds_replace_deps: bool,
+}
+
+impl Rules {
+    /// Raises the level to at least `level`.
+    pub(crate) fn raise(&mut self, level: u32) {
+        self.level = self.level.max(level);
+    }
+}
+
+impl From<u32> for Rules {
+    fn from(stored: u32) -> Self {
+        let folds_replace_deps = stored & REPLACES_DEPS_BIT != 0;
+        Self { level: stored & !REPLACES_DEPS_BIT, folds_replace_deps }
+    }
+}
+
+impl From<Rules> for u32 {
+    fn from(Rules { level, folds_replace_deps }: Rules) -> Self {
+        if folds_replace_deps { level | REPLACES_DEPS_BIT } else { level }
+    }
 }
 
 /// A node that accepts, or accepted, local writes in a range.
@@ -122,7 +159,7 @@ impl RangeMeta {
             origins: Vec::new(),
             gc_commit_ts: CommitTimestamp::ZERO,
             gc_deps: Dependencies::default(),
-            feature_level: FIRST_LEVEL,
+            rules: Rules { level: FIRST_LEVEL, folds_replace_deps: false },
         }
     }
 
@@ -133,7 +170,7 @@ impl RangeMeta {
 
     /// Whether a transaction has ever locked a key in the range, or in the range that it split from.
     pub fn has_had_locks(&self) -> bool {
-        self.feature_level >= LOCKS_LEVEL
+        self.rules.level >= LOCKS_LEVEL
     }
 
     /// Whether the key belongs to the range.
@@ -169,5 +206,9 @@ mod tests {
         meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
+        meta.rules = Rules { level: LOSING_FOLDS_LEVEL, folds_replace_deps: true };
+        let hex = hex::encode(meta.encode());
+        assert_eq!(hex, "01040110016101016d00800800808080120100000000000000000000008202");
+        assert_eq!(RangeMeta::decode(&meta.encode()), Ok(meta));
     }
 }

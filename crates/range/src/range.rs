@@ -19,7 +19,7 @@ use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
-use crate::meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
+use crate::meta::{FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::FOLDED;
 use crate::staged::Staged;
@@ -113,7 +113,7 @@ impl Range {
     fn check_can_apply(&self) -> Result<(), ApplyError> {
         match &self.failed {
             Some(error) => Err(error.clone()),
-            None if self.meta.feature_level > FEATURE_LEVEL => {
+            None if self.meta.rules.level > FEATURE_LEVEL => {
                 Err(ApplyError::Unsupported("a newer feature level"))
             }
             None => Ok(()),
@@ -176,8 +176,12 @@ impl Range {
                 }
                 Body::Split(split) => child = self.split(split, staged).map(Box::new),
                 Body::RaiseLevel(level) => {
-                    self.meta.feature_level = self.meta.feature_level.max(*level);
+                    self.meta.rules.raise(*level);
                     self.check_can_apply()?;
+                }
+                Body::ReplaceDeps => {
+                    self.meta.rules.raise(LOSING_FOLDS_LEVEL);
+                    self.meta.rules.folds_replace_deps = true;
                 }
                 // The caller audits the state after this entry.
                 Body::Audit(_) => {}

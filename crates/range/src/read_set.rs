@@ -8,15 +8,15 @@ use latitude_types::Key;
 
 use crate::delta::Delta;
 use crate::entry::{Body, Entry, Operation, SegmentDelta};
-use crate::fold_cache::FoldCache;
 use crate::merge::replaces_value;
 use crate::meta::RangeMeta;
 use crate::step::Step;
+use crate::version_bounds::VersionBounds;
 
 /// The keys of the rows that a range will probably read for some entries.
 pub struct ReadSet<'a> {
     meta: &'a RangeMeta,
-    cache: &'a FoldCache,
+    bounds: &'a VersionBounds,
     row_keys: Vec<Vec<u8>>,
     has_history: bool,
     has_spans: bool,
@@ -24,8 +24,8 @@ pub struct ReadSet<'a> {
 
 impl<'a> ReadSet<'a> {
     /// Starts an empty set for a replica.
-    pub fn new(meta: &'a RangeMeta, cache: &'a FoldCache) -> Self {
-        Self { meta, cache, row_keys: Vec::new(), has_history: false, has_spans: false }
+    pub fn new(meta: &'a RangeMeta, bounds: &'a VersionBounds) -> Self {
+        Self { meta, bounds, row_keys: Vec::new(), has_history: false, has_spans: false }
     }
 
     /// Includes the rows that the entries overwrite, if `has_history`.
@@ -62,7 +62,11 @@ impl<'a> ReadSet<'a> {
         let SegmentDelta::Whole(bytes) = delta else { return };
         let Some(Ok(key)) = Delta::unverified_key_of(bytes).map(Key::new) else { return };
         let row_key = key::base::value_key(self.meta.keyspace, &key);
-        if self.has_history || !self.cache.contains(&row_key) {
+        let is_blind = self.meta.rules.folds_replace_deps
+            && self.meta.value_type == ValueType::Register
+            && Delta::birth_of_overwrite(bytes)
+                .is_some_and(|birth| self.bounds.is_beaten_by(&row_key, birth));
+        if self.has_history || !is_blind {
             self.row_keys.push(row_key);
         }
     }
@@ -99,8 +103,9 @@ impl<'a> ReadSet<'a> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
-    use latitude_crdt::Expected;
+    use latitude_crdt::{Expected, Touched};
     use latitude_types::{
         ClientId, CommitTimestamp, Dependencies, Epoch, KeySpan, KeyspaceId, Level, NodeId,
         OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime,
@@ -108,6 +113,7 @@ mod tests {
 
     use super::*;
     use crate::entry::{Segment, Write};
+    use crate::extension::Extension;
 
     const KEYSPACE: KeyspaceId = KeyspaceId(16);
     const ID: OperationId = OperationId {
@@ -121,19 +127,19 @@ mod tests {
         key::base::value_key(KEYSPACE, &Key::new(name.as_bytes()).unwrap())
     }
 
-    fn delta(name: &str) -> SegmentDelta {
+    fn delta(name: &str, birth: u64, op: Op, extensions: Vec<Extension>) -> SegmentDelta {
         let delta = Delta {
             origin: NodeId(1),
-            origin_ts: Timestamp(1),
+            origin_ts: Timestamp(birth + 1),
             range: RangeId(4),
             admitted: CommitTimestamp::ZERO,
             keyspace: KEYSPACE,
             key: Key::new(name.as_bytes()).unwrap(),
-            op: Op::Delete,
-            id: ID,
+            op,
+            id: OperationId { birth: Timestamp(birth), ..ID },
             level: Level::Causal,
             removed_ids: vec![],
-            extensions: vec![],
+            extensions,
             deps: Dependencies::default(),
         };
         SegmentDelta::Whole(delta.encode())
@@ -154,29 +160,42 @@ mod tests {
     }
 
     #[test]
-    fn conditions_and_uncached_folds_need_their_rows_but_puts_do_not() {
-        let meta = RangeMeta::new(RangeId(4), KEYSPACE, KeySpan::all(), 1024, false);
-        let cache = FoldCache::new(&Arc::default());
-        cache.insert(&row_key("hot"), WriteTime::of_local_write(&ID), &Dependencies::default());
-        let segments = vec![Segment {
-            origin: NodeId(1),
-            from: Timestamp::ZERO,
-            to: Timestamp(1),
-            span: KeySpan::all(),
-            deltas: ["cold", "hot", "cold"].map(delta).into(),
-        }];
+    fn conditions_and_folds_that_may_lose_need_their_rows_but_puts_do_not() {
+        let mut meta = RangeMeta::new(RangeId(4), KEYSPACE, KeySpan::all(), 1024, false);
+        meta.last_commit_ts.time = Timestamp(5);
+        let bounds = VersionBounds::new(&Arc::default(), &meta);
+        let put = || Op::Put { value: "v".into() };
+        let version = WriteTime::of_local_write(&ID);
+        let touch = Op::Touch(Some(Box::new(Touched { version, value: "v".into() })));
+        let deltas = vec![
+            delta("late", 5, put(), vec![]),
+            delta("new", 6, put(), vec![]),
+            delta("deleted", 6, Op::Delete, vec![]),
+            delta("ttl", 6, put(), vec![Extension::ttl(Duration::from_secs(1))]),
+            delta("touch", 6, touch, vec![]),
+            delta("late", 4, Op::Delete, vec![]),
+        ];
+        let (from, to) = (Timestamp::ZERO, Timestamp(9));
+        let segments = vec![Segment { origin: NodeId(1), from, to, span: KeySpan::all(), deltas }];
         let operations = vec![
-            operation("put", Op::Put { value: "v".into() }),
+            operation("put", put()),
             operation("cas", Op::CompareAndSet { expected: Expected::Absent, new_value: None }),
         ];
-        let mut reads = ReadSet::new(&meta, &cache);
-        reads.add(&Entry {
+        let entry = Entry {
             commit_ts: CommitTimestamp::ZERO,
             range: meta.id,
             epoch: Epoch(1),
             keyspace: KEYSPACE,
             body: Body::Write(Write { segments, operations }),
-        });
-        assert_eq!(reads.into_row_keys(), ["cas", "cold"].map(row_key));
+        };
+        let row_keys = |folds_replace_deps| {
+            let mut meta = meta.clone();
+            meta.rules.folds_replace_deps = folds_replace_deps;
+            let mut reads = ReadSet::new(&meta, &bounds);
+            reads.add(&entry);
+            reads.into_row_keys()
+        };
+        assert_eq!(row_keys(true), ["cas", "late", "touch", "ttl"].map(row_key));
+        assert_eq!(row_keys(false), ["cas", "deleted", "late", "new", "touch", "ttl"].map(row_key));
     }
 }

@@ -79,7 +79,8 @@ impl SpanNotes {
             | Body::Seal(_)
             | Body::Sealed(..)
             | Body::Audit(_)
-            | Body::RaiseLevel(_) => {}
+            | Body::RaiseLevel(_)
+            | Body::ReplaceDeps => {}
         }
     }
 

@@ -11,11 +11,11 @@ use latitude_storage::{Batch, Column, Result, View};
 use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Key, Timestamp};
 
 use crate::changes::{Cause, Change, Recording};
-use crate::fold_cache::FoldCache;
 use crate::history::Replaced;
 use crate::open_rows::{OpenRow, OpenRows};
 use crate::result::ApplyError;
 use crate::row::ValueRow;
+use crate::version_bounds::VersionBounds;
 
 /// A batch keeps no further replaced rows once they have this many bytes. A small entry may delete many large values.
 const REPLACED_BYTES_MAX: usize = 64 << 20;
@@ -32,7 +32,7 @@ pub struct Staged<'a> {
     /// Those that have changed hide the rows in `writes`.
     open: OpenRows,
     encodes_each_write: bool,
-    pub(crate) cache: Option<&'a FoldCache>,
+    pub(crate) bounds: Option<&'a VersionBounds>,
     littered: Option<(Key, Key)>,
     garbage_rows: u64,
     pub(crate) ttl_writes: u64,
@@ -57,7 +57,7 @@ impl<'a> Staged<'a> {
             writes: BTreeMap::new(),
             open: OpenRows::default(),
             encodes_each_write: false,
-            cache: None,
+            bounds: None,
             littered: None,
             garbage_rows: 0,
             ttl_writes: 0,
@@ -71,9 +71,9 @@ impl<'a> Staged<'a> {
         }
     }
 
-    /// Lets folds use and update the replica's fold cache.
-    pub fn with_cache(self, cache: &'a FoldCache) -> Self {
-        Self { cache: Some(cache), ..self }
+    /// Raises the replica's version bounds, and lets folds above them skip the read of their rows.
+    pub fn with_bounds(self, bounds: &'a VersionBounds) -> Self {
+        Self { bounds: Some(bounds), ..self }
     }
 
     /// Reads these rows from memory. They must equal those of the view.
@@ -239,9 +239,6 @@ impl<'a> Staged<'a> {
     }
 
     fn write(&mut self, key: Vec<u8>, row: Option<Bytes>) {
-        if let Some(cache) = self.cache {
-            cache.take(&key);
-        }
         self.open.remove(&key);
         self.writes.insert(key, row);
     }

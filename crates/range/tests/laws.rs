@@ -587,7 +587,7 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
                 origins,
                 gc_commit_ts,
                 gc_deps,
-                feature_level,
+                rules: u32::into(feature_level),
                 ..RangeMeta::new(id, keyspace, span, value_len_max, log_only)
             }
         },

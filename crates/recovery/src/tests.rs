@@ -198,10 +198,22 @@ fn a_replica_that_may_have_lost_entries_does_not_count_for_a_quorum() {
 }
 
 #[test]
+fn a_restarted_range_keeps_its_rule_for_folds_which_causes_no_warning_of_transactions() {
+    let mut data = meta(DATA.0, KeySpan::all(), 10);
+    data.rules.folds_replace_deps = true;
+    let stored = Survey::decode(&survey(1, [replica(1, data.clone())]).encode()).unwrap();
+    let plan = Plan::decode(&planned(vec![stored], &losing(&[2, 3])).0.encode()).unwrap();
+    let restart = plan.stores[0].restarts.iter().find(|restart| restart.meta.id == DATA);
+    assert_eq!(restart.unwrap().meta.rules, data.rules);
+    assert!(!plan.preview.may_split_transactions);
+}
+
+#[test]
 fn the_preview_lists_the_open_transactions_of_a_range_that_may_lose_writes() {
     let key = Key::new(b"k").unwrap();
     let with_record = |node| {
-        let locked = RangeMeta { feature_level: LOCKS_LEVEL, ..meta(DATA.0, KeySpan::all(), 10) };
+        let mut locked = meta(DATA.0, KeySpan::all(), 10);
+        locked.rules.level = LOCKS_LEVEL;
         let transactions = vec![vec![(KeyspaceId::DEFAULT, key.clone())]];
         survey(node, [Replica { transactions, ..replica(node, locked) }])
     };

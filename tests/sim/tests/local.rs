@@ -1,6 +1,7 @@
 //! Causal and eventual operations in a cluster over three regions. A nearby node serves them, even while its
 //! region is cut off, and each write is folded into the log once. Also tests sessions across all levels.
 
+mod blind_folds;
 mod clocks;
 mod cuts_after_admissions;
 mod fairness;

@@ -115,8 +115,8 @@ impl Header {
         if !fits {
             return Some(format!("the span of {id} in the snapshot does not match this replica's"));
         }
-        if self.meta.feature_level > FEATURE_LEVEL {
-            let level = self.meta.feature_level;
+        if self.meta.rules.level > FEATURE_LEVEL {
+            let level = self.meta.rules.level;
             return Some(format!(
                 "{id} is at feature level {level}, but this version supports at most {FEATURE_LEVEL}: upgrade this node"
             ));
@@ -175,6 +175,6 @@ mod tests {
         assert!(unfit(|meta| meta.id = RangeId(5)).is_some());
         assert!(unfit(|meta| meta.keyspace = KeyspaceId(17)).is_some());
         assert!(unfit(|meta| meta.span = KeySpan::all()).is_some());
-        assert!(unfit(|meta| meta.feature_level = FEATURE_LEVEL + 1).is_some());
+        assert!(unfit(|meta| meta.rules.level = FEATURE_LEVEL + 1).is_some());
     }
 }

@@ -19,7 +19,7 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
-use latitude_directory::REGIONS_LEVEL;
+use latitude_directory::{REGIONS_LEVEL, RELEASE_0_6_LEVEL};
 use latitude_probe::InjectedBug;
 use latitude_range::{
     Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType, has_folded,
@@ -68,7 +68,7 @@ struct FoldState {
     size_limit: SizeLimit,
     /// Set when a proposal fails. Proposals resume once none is in flight and this instant has passed.
     failed: Option<Instant>,
-    /// A change of the range's origins or feature level is in flight.
+    /// A change of the range's origins or rules is in flight.
     changing: bool,
     /// The last proposal reached the size limit, so more deltas may be waiting.
     is_behind: bool,
@@ -82,7 +82,7 @@ struct FoldState {
     proposed: Option<Instant>,
     /// The range's deltas, as of their last growth or the last visit.
     backlog: Backlog,
-    /// An origin is missing or sealing, or the feature level must be raised.
+    /// An origin is missing or sealing, or the range lacks a rule for folds.
     has_origin_work: bool,
     /// The replica has changed, or a large backlog has grown.
     needs_visit: bool,
@@ -290,7 +290,7 @@ impl FoldState {
         let mut changes: Vec<_> =
             missing_origins(handle, &origins).into_iter().map(Body::Admit).collect();
         if changes.is_empty() {
-            changes.extend(missing_level(cluster, handle).map(Body::RaiseLevel));
+            changes.extend(missing_rules(cluster, handle, self.backlog));
         }
         self.has_origin_work = !changes.is_empty();
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
@@ -381,13 +381,23 @@ fn propose(handle: &Replica, segments: Vec<Segment>) -> BoxFuture<'static, Resul
     })
 }
 
-/// Returns the feature level that a range needs for its folds, if it lacks that level and all nodes support it.
-fn missing_level(cluster: &Cluster, handle: &Replica) -> Option<u32> {
-    let is_missing = handle.has_streams()
-        && handle.record.value_type == ValueType::Register
-        && handle.group.summary()?.meta.feature_level < LOSING_FOLDS_LEVEL
-        && cluster.catalog.current().enabled_level() >= REGIONS_LEVEL;
-    is_missing.then_some(LOSING_FOLDS_LEVEL)
+/// Returns the entry that begins the newest rules for folds that all nodes support, if a range needs it.
+///
+/// Replacing dependencies only saves reads. So a range that lacks nothing else stays quiet until it has deltas.
+fn missing_rules(cluster: &Cluster, handle: &Replica, backlog: Backlog) -> Option<Body> {
+    if !handle.has_streams() || handle.record.value_type != ValueType::Register {
+        return None;
+    }
+    let rules = handle.group.summary()?.meta.rules;
+    let lacks_level = rules.level < LOSING_FOLDS_LEVEL;
+    if rules.folds_replace_deps || !lacks_level && backlog == Backlog::Empty {
+        return None;
+    }
+    match cluster.catalog.current().enabled_level() {
+        RELEASE_0_6_LEVEL.. => Some(Body::ReplaceDeps),
+        REGIONS_LEVEL.. if lacks_level => Some(Body::RaiseLevel(LOSING_FOLDS_LEVEL)),
+        _ => None,
+    }
 }
 
 /// Returns the range's first replicas that are not origins yet. The controller admits later replicas, once

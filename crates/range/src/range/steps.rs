@@ -221,7 +221,7 @@ impl Range {
         if !self.locks.has_room_for(&record) {
             return Ok(self.decide(operation, Outcome::Aborted(Abort::TooManyRecords), deps));
         }
-        self.meta.feature_level = self.meta.feature_level.max(LOCKS_LEVEL);
+        self.meta.rules.raise(LOCKS_LEVEL);
         self.put_record(record, staged);
         Ok(Reply::voted(Vote::Yes(context.at.commit_ts), deps))
     }

@@ -138,6 +138,14 @@ fn the_layout_of_a_raised_level_never_changes() {
 }
 
 #[test]
+fn the_layout_of_the_entry_that_makes_folds_replace_dependencies_never_changes() {
+    let replace = entry(9, Body::ReplaceDeps);
+    assert_eq!(hex::encode(replace.encode()), "01128080801201040110");
+    assert!(latitude_range::Entry::decode(&[&replace.encode()[..], &[0]].concat()).is_err());
+    assert_eq!(latitude_range::Entry::decode(&replace.encode()), Ok(replace));
+}
+
+#[test]
 fn the_layouts_of_touches_never_change() {
     let version = WriteTime::of_log_write(entry(9, sweep(0)).commit_ts, 2);
     let local = Op::Touch(Some(Box::new(Touched { version, value: "v".into() })));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_range::{Delta, Record, ValueRow};
+use latitude_range::{Delta, RangeMeta, Record, ValueRow};
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_storage::{Column, Scan, View, key};
 use latitude_types::{KeyspaceId, NodeId, RangeId};
@@ -57,6 +57,12 @@ impl Cluster {
         let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade();
         engine
             .is_some_and(|engine| invariants::ranges(&*engine).iter().any(|meta| meta.id == range))
+    }
+
+    /// The metadata of each replica in a node's store; none while it is down.
+    pub fn metas(&self, node: u32) -> Vec<RangeMeta> {
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade();
+        engine.map_or_else(Vec::new, |engine| invariants::ranges(&*engine))
     }
 
     /// How many local writes of an origin a node's store has, by range; `None` while it is down.

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Every batch must have exactly the rows that result from applying its entries to the previous state. When a
-//! snapshot is installed, all rows of the range are compared.
+//! snapshot is installed, all rows of the range are compared. The comparison is byte for byte, and the reference replica
+//! reads the row of every fold, so it also checks the folds that hosts apply without a read.
 //!
 //! `values` checks that the replayed rows are correct.
 
@@ -17,9 +18,7 @@ use bytes::Bytes;
 use latitude_consensus::inspect;
 use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
-use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeyspaceId, NodeId, RangeId, Timestamp, WriteTime,
-};
+use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, RangeId, Timestamp, WriteTime};
 
 use super::values::Values;
 use crate::violation::{Check, Violation};
@@ -168,7 +167,9 @@ impl Replays {
             return None;
         }
         let (after, rows) = (replay.range.meta(), &replay.rows);
-        replay.values.applied(entry, &before, after, &applied, |row| rows.last(row).cloned())
+        let row = |row: &[u8]| rows.last(row).cloned();
+        let wrong = replay.values.applied(entry, &before, after, &applied, row);
+        wrong.or_else(|| version_ahead(range, index, &batch))
     }
 
     /// A membership change was applied for the first time.
@@ -202,7 +203,7 @@ impl Replays {
             if row[..] == applied[..] || !spans.iter().any(|span| span.contains(row)) {
                 continue;
             }
-            if !is_same(replay.rows.at(row, to), value) {
+            if replay.rows.at(row, to) != value {
                 return Some(differs(range, to, row));
             }
             written.insert(&row[..]);
@@ -210,7 +211,7 @@ impl Replays {
         let changed = replay.changes.range(from + 1..=to).flat_map(|(_, rows)| rows);
         let left_out = changed.map(|row| &row[..]).find(|row| !written.contains(row))?;
         // The row may have been written and removed within the batch.
-        let stays = is_same(replay.rows.at(left_out, to), replay.rows.at(left_out, from));
+        let stays = replay.rows.at(left_out, to) == replay.rows.at(left_out, from);
         (!stays).then(|| differs(range, to, left_out))
     }
 
@@ -229,7 +230,7 @@ impl Replays {
             .0
             .keys()
             .filter(|row| spans.iter().any(|span| span.contains(row)))
-            .find(|row| !is_same(replay.rows.at(row, index), found(row).as_ref()))?;
+            .find(|row| replay.rows.at(row, index) != found(row).as_ref())?;
         Some(differs(range, index, wrong))
     }
 }
@@ -271,18 +272,18 @@ impl Replay {
     }
 }
 
-/// Whether two rows are equal, ignoring the dependencies of a value.
-fn is_same(expected: Option<&Bytes>, found: Option<&Bytes>) -> bool {
-    if expected == found {
-        return true;
-    }
-    let content = |row: &Bytes| {
-        ValueRow::decode(row).ok().map(|row| ValueRow { deps: Dependencies::default(), ..row })
-    };
-    match (expected.and_then(content), found.and_then(content)) {
-        (Some(expected), Some(found)) => expected == found,
-        _ => false,
-    }
+/// Finds a row whose version is above its commit timestamp. A write that reads no row would wrongly replace it.
+fn version_ahead(range: RangeId, index: u64, batch: &Batch) -> Option<Violation> {
+    batch.into_iter().find_map(|write| {
+        let Write::Put { column: Column::Base, key: row_key, value } = write else { return None };
+        let (_, key) = key::base::key_of_value(row_key)?;
+        let ValueRow { version, commit_ts, .. } = ValueRow::decode(value).ok()?;
+        (version.time > commit_ts.time).then(|| {
+            Check::Stamps.found(format!(
+                "entry {index} of {range} gives {key:?} the version {version}, above its commit timestamp {commit_ts}"
+            ))
+        })
+    })
 }
 
 fn differs(range: RangeId, index: u64, row: &[u8]) -> Violation {
@@ -298,7 +299,7 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{
-        ClientId, Epoch, KeySpan, Level, OperationId, OperationKind, OriginTimestamps,
+        ClientId, Dependencies, Epoch, KeySpan, Level, OperationId, OperationKind, OriginTimestamps,
     };
 
     use super::*;
@@ -371,6 +372,23 @@ mod tests {
         assert_eq!(other.unwrap().check, Check::Replicas);
         let too_little = replays.writes(RANGE, (0, 2), &batch(&store, &entries[..1]));
         assert!(too_little.is_some());
+    }
+
+    #[test]
+    fn a_version_above_its_commit_timestamp_is_a_violation() {
+        let (store, _) = followed();
+        assert_eq!(version_ahead(RANGE, 1, &batch(&store, &[put(1, "a")])), None);
+        let row = ValueRow {
+            commit_ts: put(1, "a").commit_ts,
+            ordinal: 0,
+            version: WriteTime::of_log_write(put(2, "a").commit_ts, 0),
+            content: Content::Deleted,
+            extensions: Vec::new(),
+            deps: Dependencies::default(),
+        };
+        let (mut ahead, key) = (Batch::new(), Key::new(b"a").unwrap());
+        ahead.put(Column::Base, key::base::value_key(KeyspaceId(16), &key), row.encode());
+        assert_eq!(version_ahead(RANGE, 1, &ahead).unwrap().check, Check::Stamps);
     }
 
     #[test]

@@ -312,8 +312,7 @@ impl Values {
             if !is_new || !origin_timestamps.insert((delta.origin, delta.origin_ts)) {
                 continue;
             }
-            if let Some(left) =
-                self.key(&delta.key, after).fold(&delta, at.time, after.feature_level)
+            if let Some(left) = self.key(&delta.key, after).fold(&delta, at.time, after.rules.level)
             {
                 let content = left.map_or(Content::Deleted, Content::Plain);
                 self.winners.push((delta.time(), delta.key, content, at));
