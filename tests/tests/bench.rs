@@ -204,6 +204,17 @@ fn a_killed_leader_and_a_cut_link_interrupt_the_puts_from_eu() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn bare_watch_streams_receive_every_event() -> Result<()> {
+    let rows = json_lines(
+        "bench watch --cases many --bare --watchers 6 --rate 10 --seconds 1 --rounds 1 --output json",
+    )?;
+    let [many] = &rows[..] else { bail!("{rows:?}") };
+    ensure!(many["client"] == "bare" && many["operations"] == 60, "{many}");
+    ensure!(many["busy_cores"].as_f64() > Some(0.0), "{many}");
+    Ok(())
+}
+
 /// One test runs all scenarios at once, because they spend most of their time waiting for stable leaders.
 #[test]
 fn the_scenarios_count_their_keys_events_replicas_and_hand_overs() -> Result<()> {

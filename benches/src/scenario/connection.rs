@@ -1,14 +1,14 @@
-//! Puts, watches and locks at one node of Latitude or of etcd.
+//! Puts and locks at one node of Latitude or of etcd.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use latitude_client::{Client, Event, Guard, Keyspace, Watch};
+use latitude_client::{Client, Guard, Keyspace};
 
 use crate::cluster::Subject;
 use crate::connection::Connection;
-use crate::peer::{Etcd, EtcdWatch};
+use crate::peer::Etcd;
 
 /// The keyspace of the scenarios.
 pub(super) const KEYSPACE: &str = "bench";
@@ -59,45 +59,11 @@ impl Connection {
         }
     }
 
-    /// Watches the keys below `folder/`. Returns once the watch is established.
-    pub(super) async fn watch(&self, folder: &str) -> Result<Watcher> {
-        // `0` follows `/` in ASCII.
-        let (start, end) = (format!("{folder}/"), format!("{folder}0"));
-        Ok(match self {
-            Self::Latitude(keyspace) => Watcher::Latitude(Box::new(keyspace.watch(start).await?)),
-            peer => Watcher::Etcd(Box::new(peer.etcd().watch(start.into(), end.into()).await?)),
-        })
-    }
-
     /// Prepares a client whose locks have this TTL. For etcd, all of them share one lease.
     pub(super) async fn locker(self, ttl: Duration) -> Result<Locker> {
         Ok(match self {
             Self::Latitude(keyspace) => Locker::Latitude(keyspace, ttl),
             peer => Locker::Etcd(peer.etcd().clone(), peer.etcd().grant_lease(ttl).await?),
-        })
-    }
-}
-
-/// An open watch.
-pub(super) enum Watcher {
-    Latitude(Box<Watch>),
-    Etcd(Box<EtcdWatch>),
-}
-
-impl Watcher {
-    /// Waits for the next puts. Returns the value of each, and whether it may stand for several changes.
-    pub(super) async fn next(&mut self) -> Result<Vec<(Bytes, bool)>> {
-        let put = |event| match event {
-            Event::Put { entry, merged, .. } => Some((entry.bytes()?.clone(), merged)),
-            _ => None,
-        };
-        Ok(match self {
-            Self::Latitude(watch) => {
-                watch.next().await?.events.into_iter().filter_map(put).collect()
-            }
-            Self::Etcd(watch) => {
-                watch.next().await?.into_iter().map(|value| (value, false)).collect()
-            }
         })
     }
 }

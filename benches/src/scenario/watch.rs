@@ -1,8 +1,11 @@
 //! Measures the time from the sending of a put until watchers receive its event.
 
+mod watcher;
+
 use std::cell::RefCell;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,28 +16,33 @@ use hdrhistogram::Histogram;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Node, Watcher};
-use super::turns::{Turn, TurnArgs};
+use self::watcher::{Source, Watcher};
+use super::connection::Node;
+use super::turns::{self, Turn, TurnArgs};
 use super::{NODES, steady};
 use crate::cluster::Subject;
 use crate::latency::histogram;
+use crate::process::Usage;
 use crate::report::{Column, Figures};
 use crate::run::Progress;
 
 pub(super) const HELP: &str = "\
 A client puts values of 100 bytes to ten keys at a steady rate. Each round has three cases: one watcher at the \
 leader's node, one at a follower's, and --watchers spread over all three nodes and 30 connections. All \
-clients share one thread, so with many watchers the latency includes their own queue.
+clients share one thread, so with many watchers the latency includes their own queue. etcd's watches are bare gRPC \
+streams, so compare them with --bare, at a rate at which CORES is below half of the machine's cores.
 
   EXPECTED      puts times watchers
   RECEIVED      events that arrived, at the latest 30 s after the last put
   MERGED        events that may stand for several changes
   P50, P99      time from the sending of a put to its event
   SERVER        CPU time of all nodes per event, including the puts
+  CORES         cores that the nodes and the clients used together
 
 Examples:
   latitude bench watch
-  latitude bench watch --binary latitude,/usr/bin/etcd --watchers 100 --rate 1000";
+  latitude bench watch --binary latitude,/usr/bin/etcd --watchers 100 --rate 1000
+  latitude bench watch --binary latitude,/usr/bin/etcd --cases many --bare --rate 20";
 
 const COLUMNS: &[Column] = &[
     ("BINARY", "/binary", 0),
@@ -47,6 +55,7 @@ const COLUMNS: &[Column] = &[
     ("P50", "/latency_ms/p50", 2),
     ("P99 ms", "/latency_ms/p99", 2),
     ("SERVER us", "/server_cpu_us_per_operation", 0),
+    ("CORES", "/busy_cores", 2),
 ];
 
 /// Few keys, so that a watcher that falls behind misses changes, and the counts show it.
@@ -67,6 +76,9 @@ pub struct WatchArgs {
     /// Puts per second
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
     rate: u32,
+    /// Read Latitude's watches as bare gRPC streams, instead of through its SDK
+    #[arg(long)]
+    bare: bool,
     #[command(flatten)]
     turns: TurnArgs,
 }
@@ -120,13 +132,15 @@ async fn turn(
     writer.put("warm-up".into(), Bytes::new()).await?;
     let places =
         nodes[case.nodes.clone()].iter().cycle().take(case.nodes.len() * CONNECTIONS_PER_NODE);
-    let connections = places.map(Node::connect).collect::<Result<Vec<_>>>()?;
+    let connections =
+        places.map(|node| Source::open(node, args.bare)).collect::<Result<Vec<_>>>()?;
     let watchers = stream::iter(connections.iter().cycle().take(case.watchers as usize));
     let watchers =
         watchers.map(|connection| connection.watch(&folder)).buffer_unordered(connections.len());
     let watchers: Vec<_> = watchers.try_collect().await?;
 
-    let (turn, begun) = (Turn::begin(subject).await?, Instant::now());
+    let turn = Turn::begin(subject).await?;
+    let (cpu_before, begun) = (cpu(subject).await?, Instant::now());
     let tally = RefCell::new(Tally { took: histogram(), merged: 0 });
     let puts = args.rate * args.turns.seconds;
     let write = async {
@@ -149,6 +163,14 @@ async fn turn(
         done = read => done?,
     }
 
+    let busy_cores =
+        cpu(subject).await?.saturating_sub(cpu_before).div_duration_f64(begun.elapsed());
+    let cores = available_parallelism()?.get();
+    if busy_cores > cores as f64 / 2.0 {
+        progress(
+            "warning: more than half of the cores were busy, which adds latency: lower --rate",
+        );
+    }
     let Tally { took, merged } = tally.into_inner();
     let row = json!({
         "kind": "watch",
@@ -157,8 +179,16 @@ async fn turn(
         "watchers": case.watchers,
         "expected": u64::from(puts) * u64::from(case.watchers),
         "merged": merged,
+        "client": connections[0].client(),
+        "busy_cores": busy_cores,
+        "cores": cores,
     });
     turn.end(row, &took, progress).await
+}
+
+/// The CPU time of the nodes and of this process so far.
+async fn cpu(subject: &Subject) -> Result<Duration> {
+    Ok(turns::cpu(subject).await? + Usage::own()?.cpu)
 }
 
 /// Counts events until one has an empty value. The others begin with the microseconds from `begun` to their put.
