@@ -23,9 +23,11 @@ pub(crate) const FLOORS: &str = "benches/floors.toml";
 
 /// The name of the comparison that runs `latitude bench ycsb`.
 const YCSB: &str = "ycsb";
-/// The names of the comparisons that run the subcommand of the same name, with its default load.
+/// The names of the comparisons that run the subcommand of the same name.
 const WATCH: &str = "watch";
 const LOCKS: &str = "locks";
+/// The puts a second for 1,000 watchers. With Latitude or etcd, they must leave half of two cores idle.
+pub(crate) const WATCH_RATE: &str = "20";
 
 /// One run of `latitude bench`, on Latitude and on a peer. It has a row for each workload and number of ranges.
 #[derive(Debug)]
@@ -304,6 +306,9 @@ fn command(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Argumen
     if matches!(comparison.name, WATCH | LOCKS) {
         bench.args([comparison.name, "--binary", &binaries, "--output", "json"]);
         bench.args(["--rounds", &rounds.to_string(), "--seconds", &seconds.to_string()]);
+        if comparison.name == WATCH {
+            bench.args(["--bare", "--rate", WATCH_RATE]);
+        }
         return bench;
     }
     if comparison.name == YCSB {

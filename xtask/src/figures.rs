@@ -21,7 +21,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
 use crate::cargo::{output, root};
-use crate::compare::FLOORS;
+use crate::compare::{FLOORS, WATCH_RATE};
 use crate::rows::{self, Rows};
 use crate::run::build;
 
@@ -31,23 +31,28 @@ const TEMPLATE: &str = include_str!("figures/page.template");
 const CHART: &str = "docs/images/regions.svg";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
-const PARTS: [(&str, &str); 18] = [
+const PARTS: [(&str, &str); 23] = [
     ("regions", "--wide-area BOTH"),
     ("queries", "--wide-area --parts queries,orders PHASE"),
     ("failover", "failover TRIALS BOTH"),
-    // Each of these clusters has the machine alone, so that its compactions slow no other. etcd runs between the two,
-    // because the machine's speed drifts.
-    ("long-1", "--level strict,causal --ranges 1 LONG"),
+    // Each level has a new cluster with the machine alone, so that its compactions slow no other. etcd runs in the
+    // middle, because the machine's speed drifts.
+    ("long-strict-1", "--level strict --ranges 1 LONG"),
+    ("long-causal-1", "--level causal --ranges 1 LONG"),
     ("long-etcd", "--level strict LONG --binary PATH/etcd"),
-    ("long-64", "--level strict,causal --ranges 64 LONG"),
+    ("long-strict-64", "--level strict --ranges 64 LONG"),
+    ("long-causal-64", "--level causal --ranges 64 LONG"),
     ("strict", "--workload put,get --ranges 1,64 --clients 64 LOAD TURNS BOTH"),
+    ("crowd", "--workload put --ranges 1,64 --clients 512 LOAD TURNS BOTH"),
     ("causal", "--workload put --level causal --ranges 1,64 --clients 64 LOAD TURNS BOTH"),
     ("single", "--workload put --clients 1 LOAD TURNS BOTH"),
     ("ycsb", "ycsb WORKLOADS --ranges 1,64 LOAD BOTH"),
     ("ranges", "--workload put --ranges 1,64,1024 --keys 2000 --clients 64 LOAD TURNS"),
     ("transactions", "transactions TURNS BOTH"),
     ("http", "http TURNS BOTH"),
-    ("watch", "watch TURNS BOTH"),
+    ("watch", "watch --cases leader,follower --bare TURNS BOTH"),
+    ("watch-many", "watch --cases many --bare --rate EVENTS TURNS BOTH"),
+    ("watch-sdk", "watch --cases many --rate EVENTS TURNS BOTH"),
     ("locks", "locks TURNS BOTH"),
     ("overload", "overload --node-cpus 0 --ranges 64 PHASE"),
     ("neighbours", "neighbours PHASE"),
@@ -161,6 +166,7 @@ impl Arguments {
             .replace("TRIALS", &format!("--rounds {} --seconds 10", 2 * rounds - 1))
             .replace("WORKLOADS", &format!("--workload {workloads} --time {seconds}"))
             .replace("LOAD", &format!("--connections 4 --warm-up {}ms", seconds * 250))
+            .replace("EVENTS", WATCH_RATE)
             .replace("TURNS", &format!("--rounds {rounds} --seconds {seconds}"))
             .replace("PHASE", &format!("--seconds {}", rounds * seconds))
             .replace("ROWS", &format!("--rows {rows} --load-seconds 7200 --wait-seconds 900"))

@@ -15,8 +15,9 @@ use crate::cargo::{Metadata, cargo, output, run};
 use crate::setup::{Build, setup};
 
 /// The training workloads. Code that none of them runs is optimized for size.
-const TRAINING: [&str; 2] = [
+const TRAINING: [&str; 3] = [
     "--workload put,get --level strict,causal --clients 1,64 --seconds 3",
+    "--workload put --ranges 64 --clients 64,512 --seconds 3",
     "--workload a --level strict,sequential,causal,eventual --session yes --clients 64 --seconds 1 --ranges 8 \
      --value-size 100 --with-tls",
 ];

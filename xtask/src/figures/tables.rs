@@ -104,8 +104,7 @@ fn long(rows: &Rows) -> Result<String> {
             lines.push(format!("etcd's {workload} |  | {}", long_cells(&etcd, None)?));
         }
         for ranges in [1, 64] {
-            let round =
-                rounds.select(json!({ "part": format!("long-{ranges}"), "level": level }))?;
+            let round = rounds.select(json!({ "part": format!("long-{level}-{ranges}") }))?;
             let figures = long_cells(&round, is_compared.then_some(&etcd))?;
             lines.push(format!("{level} {workload} | {ranges} | {figures}"));
         }
@@ -133,6 +132,7 @@ fn throughput(rows: &Rows) -> Result<String> {
     let mut lines = Vec::new();
     for (title, part, workload) in [
         ("strict put", "strict", "put"),
+        ("strict put, 512 clients", "crowd", "put"),
         ("causal put", "causal", "put"),
         ("strict get", "strict", "get"),
         ("strict put, one client", "single", "put"),
@@ -191,10 +191,25 @@ fn coordination(rows: &Rows) -> Result<String> {
     let cases = [
         ("event at the leader", "watch", "leader", 1),
         ("event at a follower", "watch", "follower", 1),
-        ("event at 1,000 watchers", "watch", "many", 1),
+        ("event at 1,000 watchers", "watch-many", "many", 1),
+        ("the same through Latitude's SDK", "watch-sdk", "many", 1),
         ("hand-over of a lock", "locks", "hand-over", 1),
     ];
-    beside_etcd(rows, &cases)
+    Ok(format!("{}\n{}", beside_etcd(rows, &cases)?, watch_load(rows)?))
+}
+
+/// States the load of the many watchers. On a busy machine, their latency would measure the queues for its cores.
+fn watch_load(rows: &Rows) -> Result<String> {
+    let Pair { latitude, peer } = rows.pair("watch-many", "many", 1)?;
+    let (ours, theirs) = (latitude.spread("/busy_cores")?.max, peer.spread("/busy_cores")?.max);
+    let cores = latitude.median("/cores")?;
+    let verdict = match ours.max(theirs) > cores / 2.0 {
+        true => " That is more than half, so these latencies include waits for a core.",
+        false => "",
+    };
+    Ok(format!(
+        "With 1,000 bare streams, Latitude and its clients used at most {ours:.2} of {cores} cores, and etcd {theirs:.2}.{verdict}\n"
+    ))
 }
 
 fn beside_etcd(rows: &Rows, cases: &[Case]) -> Result<String> {
@@ -207,7 +222,7 @@ fn beside_etcd(rows: &Rows, cases: &[Case]) -> Result<String> {
             Ok(format!("{} / {}", bold_if(loses, number(ours)), number(theirs)))
         };
         // The writer sets the rate of events.
-        let ratio = if part == "watch" { String::new() } else { rate_ratio(&pair)? };
+        let ratio = if part.starts_with("watch") { String::new() } else { rate_ratio(&pair)? };
         lines.push(format!(
             "{title} | {} | {ratio} | {} | {}",
             both(RATE)?,
@@ -382,6 +397,21 @@ mod tests {
         assert_eq!(text([&up; 3]), "1.00 (1.00 to 1.00)");
         assert_eq!(text([&up, &down, &up]), "1.00 (1.00 to 9.00), no recovery in 1");
         assert_eq!(text([&down; 3]), "no recovery");
+    }
+
+    #[test]
+    fn watchers_that_use_more_than_half_of_the_cores_are_marked() {
+        let load = |etcd: f64| {
+            let round = |ranges: Option<u32>, busy: f64| {
+                json!({
+                    "part": "watch-many", "kind": "watch", "workload": "many", "ranges": ranges,
+                    "busy_cores": busy, "cores": 2,
+                })
+            };
+            watch_load(&Rows(vec![round(Some(1), 0.5), round(None, etcd)])).unwrap()
+        };
+        assert!(load(1.0).ends_with("at most 0.50 of 2 cores, and etcd 1.00.\n"));
+        assert!(load(1.1).contains("more than half"));
     }
 
     #[test]
