@@ -1,5 +1,5 @@
 //! Runs long computations on the engine's threads, few at a time, so that they delay neither the runtime nor each
-//! other's keyspaces.
+//! other's keyspaces. Large writes use the same queues, with one permit for each byte.
 //!
 //! ```text
 //!   job ─▶ the queue of its keyspace ─▶ the queue of the node ─▶ a thread of the engine
@@ -38,12 +38,15 @@ impl Default for Turns {
     /// One job for every two threads of the runtime.
     fn default() -> Self {
         let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        let permits = (threads / 2).clamp(1, RUNNING_MAX);
-        Self { permits, node: Arc::new(Semaphore::new(permits)), keyspaces: Mutex::default() }
+        Self::new((threads / 2).clamp(1, RUNNING_MAX))
     }
 }
 
 impl Turns {
+    pub(crate) fn new(permits: usize) -> Self {
+        Self { permits, node: Arc::new(Semaphore::new(permits)), keyspaces: Mutex::default() }
+    }
+
     /// Waits for a turn, and runs the job in it. A job that has started keeps its turn, even if this future is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -61,9 +64,16 @@ impl Turns {
 
     /// Waits for a turn.
     pub(crate) async fn take(&self, keyspace: KeyspaceId) -> Turn {
+        self.take_many(keyspace, 1).await
+    }
+
+    /// Waits for a turn that takes this many permits, or all if there are fewer.
+    pub(crate) async fn take_many(&self, keyspace: KeyspaceId, permits: usize) -> Turn {
+        let permits = u32::try_from(permits.min(self.permits)).unwrap_or(u32::MAX);
+        let take = |queue: Arc<Semaphore>| queue.acquire_many_owned(permits);
         let never_closed = "no queue is closed";
-        let _of_keyspace = self.queue_of(keyspace).acquire_owned().await.expect(never_closed);
-        let _of_node = Arc::clone(&self.node).acquire_owned().await.expect(never_closed);
+        let _of_keyspace = take(self.queue_of(keyspace)).await.expect(never_closed);
+        let _of_node = take(Arc::clone(&self.node)).await.expect(never_closed);
         Turn { _of_node, _of_keyspace }
     }
 

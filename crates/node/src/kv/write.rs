@@ -9,6 +9,7 @@ mod follower;
 mod full_disk;
 mod full_keyspace;
 mod hand_over;
+pub(super) mod large;
 mod local;
 pub(super) mod log;
 mod queue;
@@ -23,6 +24,7 @@ use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, Reason, Timestamp};
 
+use self::large::EndsTurn;
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
 use crate::kv::request::WriteId;
@@ -38,6 +40,8 @@ pub(super) struct Accepted<'a> {
     pub(super) id: WriteId,
     /// Set if this node created the id. The id stays reserved until this is dropped.
     _own_id: Option<OwnId<'a>>,
+    /// Set for a large log write.
+    _turn: Option<EndsTurn>,
 }
 
 impl Accepted<'_> {
@@ -60,8 +64,15 @@ impl<'a> Serving<'a> {
         }
         check_clock(&kv.cluster)?;
         self.check_ack_replicas()?;
-        if kv.host.throttle.is_active() {
+        let is_throttled = kv.host.throttle.is_active();
+        if is_throttled {
             Box::pin(self.throttle(kind, key, op)).await?;
+        }
+        let turn = match self.bytes_of_large_write().filter(|_| kind == OperationKind::Log) {
+            Some(bytes) => Some(Box::pin(self.take_turn(bytes)).await?),
+            None => None,
+        };
+        if is_throttled || turn.is_some() {
             if self.lacks_free_space(kind) {
                 Box::pin(self.reject_unless_retry(kind)).await?;
             }
@@ -74,7 +85,7 @@ impl<'a> Serving<'a> {
                 (own_id.id, Some(own_id))
             }
         };
-        Ok(Accepted { key, op, context, id, _own_id: own_id })
+        Ok(Accepted { key, op, context, id, _own_id: own_id, _turn: turn })
     }
 }
 

@@ -307,3 +307,36 @@ fn a_range_with_distant_voters_has_no_budget() {
         Ok(())
     });
 }
+
+/// Sends 16 puts at once to n1, in eight ranges. Returns the number of successes and of refusals.
+async fn large_burst(script: &Script, len: usize, timeout_ms: u32) -> Result<[usize; 2]> {
+    let puts = KEYS.iter().cycle().take(16).map(|&key| {
+        let put = wire::Put { key: key.into(), value: vec![0; len].into(), ..Default::default() };
+        wire::Command { timeout_ms, ..command(Level::Strict, Operation::Put(put)) }
+    });
+    let replies = replies(send(script, 1, vec![puts.collect::<Vec<_>>().into()]).await?).await?;
+    let is_refusal = |error: &&wire::Error| {
+        error.reason == "TOO_MANY_REQUESTS" && error.outcome() == wire::Outcome::NotApplied
+    };
+    let errors = || replies.iter().filter_map(error);
+    Ok([replies.len() - errors().count(), errors().filter(is_refusal).count()])
+}
+
+#[test]
+fn large_writes_take_turns_that_end_with_the_write_or_after_half_a_second() {
+    play(with_small_budget(layout(14, 1)), split_at(&KEYS[1..]), async |script| {
+        // Three of the first size fit into the node's turns. One of the second size exceeds all of them.
+        let (large, huge) = (120 << 10, 400 << 10);
+        for (len, timeout_ms) in [(large, 1_200), (huge, 3_000)] {
+            let counts = large_burst(script, len, timeout_ms).await?;
+            ensure!(counts == [16, 0], "{len} bytes: {counts:?}");
+        }
+        script.on(|cluster| cluster.slow_disk(1, 100_000 * SECOND)).await;
+        for (len, timeout_ms, refused) in [(large, 400, 13), (large, 1_200, 10), (64 << 10, 400, 0)]
+        {
+            let counts = large_burst(script, len, timeout_ms).await?;
+            ensure!(counts == [0, refused], "{len} bytes in {timeout_ms} ms: {counts:?}");
+        }
+        Ok(())
+    });
+}
