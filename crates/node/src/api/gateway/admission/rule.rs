@@ -215,7 +215,7 @@ impl Rule {
             true => DELAY_TARGET.max(arrival.timeout / 2),
             false => DELAY_TARGET,
         };
-        queue.expected_delay(now)?.checked_sub(acceptable)
+        queue.excess(arrival, acceptable, now)
     }
 
     fn excess_in_node(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
@@ -225,7 +225,7 @@ impl Rule {
             return None;
         }
         let acceptable = DELAY_TARGET.max(arrival.timeout / TIMEOUT_PER_JOINT_DELAY);
-        queue.expected_delay(now)?.checked_sub(acceptable)
+        queue.excess(arrival, acceptable, now)
     }
 
     fn pool_with_room(&self, arrival: &Arrival) -> Option<Pool> {
@@ -283,9 +283,11 @@ impl Queue {
         self.delayed.filter(|delayed| now < delayed.last + STUCK_AFTER)
     }
 
-    /// How long a new request would wait. `None` unless a delay persists.
-    fn expected_delay(&self, now: Duration) -> Option<Duration> {
-        Some(self.recent_delay(now)?.per_request? * self.len as u32)
+    /// By how much a new request would wait too long. `None` unless a delay persists.
+    fn excess(&self, arrival: &Arrival, acceptable: Duration, now: Duration) -> Option<Duration> {
+        let expected = self.recent_delay(now)?.per_request? * self.len as u32;
+        // A request that would expire in the queue only wastes work.
+        expected.checked_sub(acceptable.min(arrival.timeout))
     }
 
     fn observe(&mut self, Sample { range, began, position, end, delay }: Sample, now: Duration) {
@@ -305,7 +307,11 @@ impl Queue {
             let wait = if has_grown { Duration::ZERO } else { PERSISTS_AFTER };
             if began >= delayed.first + wait {
                 // A request also waits for those behind it that share its log entry.
-                delayed.per_request = Some(delay / position.max(self.len) as u32);
+                let measured = Some(delay / position.max(self.len) as u32);
+                // A timeout is only a lower bound. The calls in a client's backlog have little time left, and their
+                // timeouts must not end the shedding just when that backlog arrives.
+                let at_least = delayed.per_request.filter(|_| matches!(end, End::TimedOut));
+                delayed.per_request = measured.max(at_least);
             }
             delayed
         });

@@ -232,6 +232,29 @@ fn timeouts_count_as_overload_only_after_delayed_successes() {
 }
 
 #[test]
+fn a_short_timeout_does_not_lower_the_expected_delay() {
+    for mut model in [Model::overloaded(), Model::overloaded_in_many_ranges(SECOND * 3 / 2)] {
+        let light = Arrival { connection: 2, timeout: DELAY_DRAINED, ..model.arrival };
+        let ticket = model.rule.admit(light, model.now).unwrap();
+        model.now += light.timeout;
+        model.rule.finish(&ticket, End::TimedOut, light.timeout, model.now);
+        assert_eq!(model.admitted(model.arrival), 0);
+    }
+}
+
+#[test]
+fn a_request_that_would_expire_in_the_queue_is_refused_below_the_target() {
+    for (mut model, rate) in
+        [(Model::overloaded(), 4_000), (Model::overloaded_in_many_ranges(SECOND * 3 / 2), 2_000)]
+    {
+        // The queue shrinks to about 400 ms.
+        (0..10).for_each(|_| model.serve_for_10_ms(rate));
+        assert_eq!(model.admitted(Arrival { timeout: DELAY_DRAINED, ..model.arrival }), 0);
+        assert!(model.admitted(model.arrival) > 0);
+    }
+}
+
+#[test]
 fn busy_connections_leave_room_for_a_light_one() {
     let mut rule = Rule::new(4096);
     for turn in 0..100_000 {
