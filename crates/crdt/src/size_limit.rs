@@ -9,6 +9,8 @@
 //!
 //! [`LIVE_IDS_KEPT`]: crate::LIVE_IDS_KEPT
 
+use std::collections::BTreeSet;
+
 use latitude_types::OperationId;
 
 use crate::value::by_name;
@@ -59,6 +61,29 @@ impl Content {
         }
         let left = self.visible_len(value_type, stays);
         left <= CONTENT_LEN_MAX || left + ELEMENT_LEN + added <= visible
+    }
+
+    /// The copies of the elements or fields that a write names. They decide which ids it removes, so they can stand
+    /// for the whole content while the key has room.
+    ///
+    /// `None` if the write changes the whole value, or if the key might lack room for it after `unmerged_len` further
+    /// bytes.
+    pub fn named_by(&self, op: &Op, unmerged_len: usize) -> Option<Self> {
+        let names: BTreeSet<_> = match op {
+            Op::SetAdd { .. } | Op::SetRemove { .. } | Op::MapPut { .. } | Op::MapRemove { .. } => {
+                [op.name_of_element()].into()
+            }
+            Op::Edit(edit) => edit.names().collect(),
+            _ => return None,
+        };
+        // Every copy counts for siblings, so this is an upper bound for a set or a map.
+        let stored_len = self.visible_len(ValueType::Siblings, |_| true);
+        let added_len = op.traits().data_len + names.len() * ELEMENT_LEN;
+        (stored_len + unmerged_len + added_len <= CONTENT_LEN_MAX).then(|| {
+            let copies: Vec<_> =
+                names.into_iter().flat_map(|name| self.copies_of(name)).cloned().collect();
+            if copies.is_empty() { Self::Deleted } else { Self::Live(copies) }
+        })
     }
 
     /// An edit may fill a key only as far as single writes could.

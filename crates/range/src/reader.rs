@@ -208,6 +208,26 @@ impl<'a> Reader<'a> {
         Ok(row)
     }
 
+    /// Like [`Reader::get`], but may omit the elements that a local write [does not need](Content::named_by). So the
+    /// write does not copy a [shared](Decoder::Shared) row.
+    pub fn get_for_write(&self, key: &Key, op: &Op) -> Result<Option<ValueRow>, ApplyError> {
+        if !matches!(self.decoder, Decoder::Shared(_)) {
+            return self.get(key);
+        }
+        // The size of a delta exceeds that of the elements which it adds.
+        let unmerged_len = self.unfolded_of(key).map(|delta| delta.size()).sum();
+        // A merge adds and removes each element by its own id, so the omitted ones affect no other.
+        let row =
+            self.stored_shared(key)?.map(|row| match row.content.named_by(op, unmerged_len) {
+                Some(content) => {
+                    let (extensions, deps) = (row.extensions.clone(), row.deps.clone());
+                    ValueRow { content, extensions, deps, ..*row }
+                }
+                None => Arc::unwrap_or_clone(row),
+            });
+        self.merged(key, row)
+    }
+
     /// Whether the result of [`Reader::get`] may show the effect of a deletion whose tombstone was dropped, and so
     /// depends on [`RangeMeta::gc_deps`]. The row of a register shows only its last write.
     pub fn may_show_swept(&self, row: Option<&ValueRow>) -> bool {

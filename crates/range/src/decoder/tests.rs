@@ -1,4 +1,4 @@
-use latitude_crdt::{Content, Edit, Op, ValueType};
+use latitude_crdt::{CONTENT_LEN_MAX, Content, Edit, Op, ValueType};
 use latitude_storage::Engine;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_types::{KeySpan, NodeId, RangeId, Timestamp};
@@ -7,8 +7,8 @@ use super::*;
 use crate::fuzz::{delta, entry, operation};
 use crate::row::counts;
 use crate::{
-    Body, History, Operation, Range, RangeMeta, Reader, Rewind, ScanRequest, Staged, VisibleDeltas,
-    Write,
+    Body, Delta, History, Operation, Range, RangeMeta, Reader, Rewind, ScanRequest, Staged,
+    VisibleDeltas, Write,
 };
 
 const RANGE: RangeId = RangeId(4);
@@ -127,6 +127,55 @@ fn readers_share_a_row_only_if_their_snapshots_have_the_same_one() {
     store.write("k", add(1));
     assert_eq!(Some(Arc::unwrap_or_clone(get(&store))), store.reader().get(&key("k")).unwrap());
     assert_eq!(shared.rows.lock().unwrap().len(), 1);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "it tests the reader itself")]
+fn a_local_write_removes_the_same_ids_without_a_copy_of_the_set() {
+    let (mut store, shared) = (Store::new(ValueType::Set), SharedRows::default());
+    store.write("k", add(LARGE));
+    let stored = store.reader().get(&key("k")).unwrap().unwrap();
+    let name = |index: usize| Bytes::from(format!("{index:08}"));
+    let remove = |index| Op::SetRemove { element: name(index) };
+    // Element 0 is removed, element 1 gets many copies, and one element is new.
+    let mut deltas = VisibleDeltas::default();
+    let removed_ids = vec![stored.content.elements()[0].id];
+    deltas.insert(Arc::new(Delta { removed_ids, ..delta(100, remove(0)) }));
+    for (sequence, index) in (101..).zip([1, 1, 1, 1, 1, 1, LARGE]) {
+        let delta = delta(sequence, Op::SetAdd { element: name(index) });
+        deltas.insert(Arc::new(Delta { removed_ids: vec![], ..delta }));
+    }
+    let reader = store.reader().with_deltas(deltas).decoding(Decoder::Shared(&shared));
+    let whole = reader.get(&key("k")).unwrap().unwrap();
+    let edit = Edit { remove: vec![name(9), name(0), name(2)], ..Edit::default() };
+    let ops = [0, 1, 2, LARGE, LARGE + 1]
+        .into_iter()
+        .flat_map(|index| [remove(index), Op::SetAdd { element: name(index) }])
+        .chain([Op::Edit(Box::new(edit)), Op::Delete]);
+    let id = delta(200, Op::Delete).id;
+    for op in ops {
+        let part = reader.get_for_write(&key("k"), &op).unwrap().unwrap();
+        assert_eq!(part.state().ids_removed_by(&id, &op), whole.state().ids_removed_by(&id, &op));
+        assert_eq!(part.content.elements().len() < 20, op != Op::Delete, "{op:?}");
+        assert_eq!(ValueRow { content: whole.content.clone(), ..part }, whole);
+    }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "it tests the reader itself")]
+fn a_local_write_finds_a_map_full_if_its_row_and_its_deltas_fill_it_together() {
+    let put =
+        |field: &'static str, len| Op::MapPut { field: field.into(), value: vec![0; len].into() };
+    let (mut store, shared) = (Store::new(ValueType::Map), SharedRows::default());
+    store.write("k", put("stored", CONTENT_LEN_MAX / 2));
+    for (unfolded_len, has_room) in [(1, true), (CONTENT_LEN_MAX / 2, false)] {
+        let mut deltas = VisibleDeltas::default();
+        deltas.insert(Arc::new(delta(100, put("unfolded", unfolded_len))));
+        let reader = store.reader().with_deltas(deltas).decoding(Decoder::Shared(&shared));
+        let op = put("new", 1);
+        let seen = reader.get_for_write(&key("k"), &op).unwrap().unwrap();
+        assert_eq!(seen.content.has_room_for(ValueType::Map, &op, &[]), has_room);
+    }
 }
 
 #[test]

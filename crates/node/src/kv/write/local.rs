@@ -290,7 +290,7 @@ impl Serving<'_> {
                 }
                 false => Vec::new(),
             };
-            Ok((reader.get(key).map_err(internal)?, repeated))
+            Ok((reader.get_for_write(key, op).map_err(internal)?, repeated))
         })?;
         let (seen, repeated) = read.for_write();
         let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
