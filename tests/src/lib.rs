@@ -15,6 +15,7 @@ pub mod cli;
 pub mod fixture;
 pub mod litmus;
 pub mod load;
+pub mod nginx;
 pub mod notices;
 pub mod single;
 pub mod steady;

@@ -16,7 +16,9 @@
 
 mod calls;
 mod distance;
+mod django;
 mod everyday;
+mod express;
 mod fixtures;
 mod guides;
 mod histories;
@@ -24,6 +26,7 @@ mod install;
 mod logins;
 mod outages;
 mod own_writes;
+mod proxy;
 mod python;
 mod queries;
 mod removes;

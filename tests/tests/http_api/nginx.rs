@@ -1,10 +1,10 @@
 //! The nginx configuration of the guide, in a real nginx from conda-forge.
 
-use anyhow::{Context, Result, ensure};
-use latitude_testbed::{Binary, Process};
+use anyhow::{Result, ensure};
+use latitude_tests::eventually;
 use latitude_tests::fixture::RunDir;
+use latitude_tests::nginx::Nginx;
 use latitude_tests::single::Single;
-use latitude_tests::{eventually, tools};
 
 use super::{Api, a_watch_resumes, single};
 
@@ -12,27 +12,14 @@ const GUIDE: &str = include_str!("../../../docs/guide/http.md");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configuration_of_the_guide_works() -> Result<()> {
-    let Some(nginx) = tools::from_conda("nginx=1.31", "sbin/nginx")? else { return Ok(()) };
+    let Some(nginx) = Nginx::install()? else { return Ok(()) };
     let dir = RunDir::new("http-nginx")?;
     let (node, direct) = single(&dir, &["--http-api"]).await?;
     let address = Single::free_address()?;
-    let block =
-        GUIDE.split("```").find_map(|part| part.strip_prefix("nginx\n")).context("no block")?;
-    let block = block
+    let block = Nginx::block_of(GUIDE)?
         .replace("127.0.0.1:7400;", &format!("{};", node.address()))
         .replace("127.0.0.1:8080;", &format!("{address};"));
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|name| format!("{name}_temp_path {name};"))
-        .concat();
-    // Only root reads `user`. Its default is a group that Debian lacks.
-    let config = format!(
-        "daemon off; user root; master_process off; pid nginx.pid; events {{}}
-         http {{ access_log off; gzip on; gzip_types *; {paths} {block} }}"
-    );
-    std::fs::write(dir.path().join("nginx.conf"), config)?;
-    let program =
-        Binary::new(nginx).args(["-e", "stderr", "-c", "nginx.conf", "-p"]).args([dir.path()]);
-    let mut proxy = Process::spawn(&program, &dir.path().join("nginx.log"))?;
+    let mut proxy = nginx.start(dir.path(), &format!("gzip on; gzip_types *; {block}"))?;
     let api = Api::at(address)?;
     eventually("nginx serves", async || api.new_key().await).await?;
 

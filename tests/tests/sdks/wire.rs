@@ -1,10 +1,12 @@
 //! The rules for clients, checked against nodes whose replies the test writes.
 
+mod delete_prefix;
 mod home;
 mod load;
 mod moments;
 mod not_closed;
 mod recovery;
+mod search;
 mod superseded;
 mod transactions;
 
@@ -25,8 +27,9 @@ use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
 use latitude_types::{ClusterId, ClusterIdentity, NodeId, Timestamp};
 use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::{Instant, interval, sleep, timeout};
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -99,6 +102,7 @@ struct Node {
     region: &'static str,
     all: Vec<v1::NodeLocation>,
     sent: UnboundedSender<Sent>,
+    remote_delay: watch::Receiver<Duration>,
 }
 
 #[tonic::async_trait]
@@ -110,6 +114,10 @@ impl Latitude for Node {
         &self,
         _: Request<v1::HelloRequest>,
     ) -> Result<Response<v1::HelloReply>, Status> {
+        if self.region == "remote" {
+            let delay = *self.remote_delay.borrow();
+            sleep(delay).await;
+        }
         Ok(Response::new(v1::HelloReply {
             cluster_id: vec![7; 16].into(),
             region: self.region.into(),
@@ -195,6 +203,8 @@ struct Scene {
     sdk: Sdk,
     adapter: Adapter,
     sent: UnboundedReceiver<Sent>,
+    /// How long a node in the region `remote` delays its reply to `Hello`.
+    remote_delay: watch::Sender<Duration>,
     _nodes: JoinSet<Result<(), tonic::transport::Error>>,
 }
 
@@ -211,6 +221,7 @@ impl Scene {
         progress: Progress,
     ) -> Result<Self> {
         let ((sender, sent), mut nodes) = (unbounded_channel(), JoinSet::new());
+        let remote_delay = watch::Sender::new(Duration::from_millis(100));
         let (mut listeners, mut addresses, mut all) = (Vec::new(), Vec::new(), Vec::new());
         for (node, &region) in (1..).zip(regions) {
             let listener = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?;
@@ -231,12 +242,13 @@ impl Scene {
                 region,
                 all: all.clone(),
                 sent: sender.clone(),
+                remote_delay: remote_delay.subscribe(),
             });
             nodes.spawn(Server::builder().add_service(node).serve_with_incoming(incoming));
         }
         let adapter = sdk.start(&format!("{}?region=near", url(&addresses)), fault).await?;
         let connected = adapter.call(json!({"op": "connect", "timeout": 60}));
-        let mut scene = Self { sdk, adapter, sent, _nodes: nodes };
+        let mut scene = Self { sdk, adapter, sent, remote_delay, _nodes: nodes };
         if sdk != Sdk::Rust {
             scene.next().await?.succeed("");
         }
