@@ -1,6 +1,6 @@
 //! Chooses the connection for the appends to one follower, so that large appends do not delay other ranges.
 //!
-//! The connection changes only while no append is in flight. Otherwise a small append would overtake a large one, the
+//! The connection changes only while no entries are in flight. Otherwise a small append would overtake a large one, the
 //! follower would reject it, and Raft would send both again.
 
 use std::time::Duration;
