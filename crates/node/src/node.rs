@@ -279,14 +279,12 @@ impl Node {
         let Services { host, cluster, replicas, control, gateway, .. } = &*self.services;
         host.stopping.cancel();
         if let Ok(control) = control.get()
-            && !balancer::hand_over(control, TRANSFER_TIMEOUT).await
+            && !balancer::leave(control, TRANSFER_TIMEOUT).await
         {
             tracing::warn!(
                 "stopping while still the leader of some ranges: no other voter took over in time"
             );
         }
-        // This node may be the nearest voter of its successors. Their votes and first entries are in flight.
-        sleep(3 * cluster.peers.distance_max().min(host.config.settings.heartbeat_interval)).await;
         // Not earlier: the node serves clients while it transfers its leaderships.
         gateway.drain(DRAIN_TIMEOUT).await;
         // Lets the last replies leave before the connections close.

@@ -15,7 +15,7 @@ pub use rows::RowCounts;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ use latitude_types::{
 use program::{CrashPoint, Failure, NextReadMode, OpenEngine, Program, RunningNode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tokio::sync::Notify;
 use turmoil::Sim;
 
 use crate::clock::{NodeClock, SimClock};
@@ -217,6 +218,8 @@ struct SimNode {
     activity: Activity,
     crash_point: Arc<CrashPoint>,
     read_mode: NextReadMode,
+    sigterm: Arc<Notify>,
+    has_exited: Arc<AtomicBool>,
 }
 
 /// The result of a client that may still run.
@@ -470,6 +473,7 @@ impl Cluster {
         let activity = Activity::default();
         let crash_point = Arc::new(CrashPoint::new(disk.clone(), Arc::clone(&self.armed)));
         let read_mode = Arc::new(Mutex::new(self.layout.read_mode));
+        let (sigterm, has_exited) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(false)));
         let program = Program {
             config: NodeConfig {
                 store: StoreId([node as u8; 16]),
@@ -512,6 +516,8 @@ impl Cluster {
             activity: activity.clone(),
             crash_point: Arc::clone(&crash_point),
             read_mode: Arc::clone(&read_mode),
+            sigterm: Arc::clone(&sigterm),
+            has_exited: Arc::clone(&has_exited),
         };
         let program = Arc::new(program);
         self.sim.host(&*host, move || {
@@ -538,6 +544,8 @@ impl Cluster {
             activity,
             crash_point,
             read_mode,
+            sigterm,
+            has_exited,
         };
         self.nodes.insert(node, sim_node);
     }
@@ -723,6 +731,9 @@ impl Cluster {
                 // The power loss caused any error that the node reported, so that error is not a failure.
                 sim_node.failure.lock().expect(NO_PANIC).take();
                 self.crash(node, Crash::PowerLost);
+            } else if sim_node.has_exited.swap(false, Ordering::Relaxed) {
+                self.crash(node, Crash::Killed);
+                self.refuse_until_restart(node);
             }
         }
         for sim_node in self.nodes.values() {

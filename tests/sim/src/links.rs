@@ -112,6 +112,10 @@ impl Links {
         self.lock().refusals.insert((Arc::clone(from), Arc::clone(to)), after);
     }
 
+    pub(crate) fn remove_refusals(&self, host: &Host) {
+        self.lock().refusals.retain(|(_, to), _| to != host);
+    }
+
     pub(crate) fn refuses_after(&self, from: &Host, to: &str) -> Option<Duration> {
         self.lock().refusals.get(&(Arc::clone(from), to.into())).copied()
     }

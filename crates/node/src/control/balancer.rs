@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Control;
 use crate::cluster::Cluster;
 use crate::control::records::node_info;
-use crate::replica::candidates;
 use crate::replica::handle::Replica;
+use crate::replica::{candidates, preference};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two attempts to give up leaderships.
@@ -133,9 +133,11 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             ranges.push(only_counted);
             continue;
         }
-        let is_fit = |replica| {
+        let rank = |node| preference::rank(&directory, record, node);
+        // An even spread is no reason to move a leader to a less preferred region.
+        let is_fit = |replica: ReplicaId| {
             let candidate = candidates::of_voter(&control.cluster, handle, &status, replica);
-            TransferCause::Balance.accepts(candidate.fitness())
+            TransferCause::Balance.accepts(candidate.fitness()) && rank(replica.node) <= rank(own)
         };
         let replicas = record.replicas().map(|replica| ReplicaInfo {
             node: replica.node,
@@ -243,8 +245,44 @@ async fn hand_over_slow(control: &Control, slowness: Slowness) {
     .await;
 }
 
+/// Transfers the leaderships of a node that is stopping. Returns whether the first attempts finished within `time_limit`.
+pub(crate) async fn leave(control: &Control, time_limit: Duration) -> bool {
+    let deadline = Instant::now() + time_limit;
+    let heartbeat = control.host.config.settings.heartbeat_interval;
+    // This node may be the nearest voter of its successors. Their votes and first entries are in flight.
+    let support_successors = || sleep(3 * control.cluster.peers.distance_max().min(heartbeat));
+    offer_to_preferred(control, time_limit / 4).await;
+    let is_done = hand_over(control, deadline.saturating_duration_since(Instant::now())).await;
+    support_successors().await;
+    // A node that stopped just before this one may have transferred its ranges here in the meantime.
+    if offer_to_preferred(control, time_limit / 4).await {
+        support_successors().await;
+    }
+    is_done
+}
+
+/// Makes one attempt to transfer each leadership to its best-ranked voter without a flaw. Returns whether there was such
+/// a voter. Only [`hand_over`] retries, and it starts with the longest log: a preferred voter may be too slow to catch up.
+async fn offer_to_preferred(control: &Control, time_limit: Duration) -> bool {
+    let cluster = &control.cluster;
+    let mut led = control.replicas.all();
+    led.retain(|handle| handle.leads());
+    let voters = led.iter().flat_map(|handle| handle.group.voters()).map(|voter| voter.node);
+    let mut peers: BTreeSet<NodeId> = voters.collect();
+    peers.retain(|node| cluster.node() != Ok(*node) && cluster.is_reachable(*node));
+    // A peer may have begun to stop since the last poll.
+    let polls = join_all(peers.into_iter().map(|node| is_still_fit(cluster, node)));
+    _ = timeout(control.host.config.settings.heartbeat_interval.min(time_limit), polls).await;
+
+    let choose =
+        |handle: &Replica| transfer_target(control, handle, TransferCause::Balance, |_| true);
+    let has_target = led.iter().any(|handle| choose(handle).is_some());
+    _ = timeout(time_limit, transfer_all(cluster, led, choose)).await;
+    has_target
+}
+
 /// Transfers every leadership that another node can take. Returns whether that finished within `time_limit`.
-pub(crate) async fn hand_over(control: &Control, time_limit: Duration) -> bool {
+async fn hand_over(control: &Control, time_limit: Duration) -> bool {
     let deadline = Instant::now() + time_limit;
     loop {
         let mut led = control.replicas.all();
@@ -291,8 +329,8 @@ fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
-/// The best target for a leadership transfer among the voters that pass `is_allowed`. The longest log wins a tie,
-/// and then the first voter in the range's record, as in an election.
+/// The best target for a leadership transfer among the voters that pass `is_allowed`. Among equally fit voters, the
+/// longest log wins, and then the better [rank](preference::Rank). For [`TransferCause::Balance`], the rank comes first.
 fn transfer_target(
     control: &Control,
     handle: &Replica,
@@ -303,10 +341,14 @@ fn transfer_target(
     let mut voters = Vec::from_iter(status.voters.iter().copied());
     voters.retain(|voter| *voter != group.replica() && is_allowed(voter.node));
     let directory = control.cluster.catalog.current();
-    let preferred = &directory.range(handle.id()).unwrap_or(&handle.record).voters;
+    let record = directory.range(handle.id()).unwrap_or(&handle.record);
+    // Equal voters share the ranges. Otherwise the balancer would move half of them again.
+    let turn = handle.id().0.checked_rem(voters.len() as u64)?;
+    voters.rotate_left(turn as usize);
     voters.sort_by_cached_key(|voter| {
-        let place = preferred.iter().position(|listed| listed == voter);
-        (Reverse(group.matched(*voter)), place.unwrap_or(usize::MAX))
+        let rank = preference::rank(&directory, record, voter.node);
+        let rank_first = (cause == TransferCause::Balance).then_some(rank);
+        (rank_first, Reverse(group.matched(*voter)), rank)
     });
     let rate = |voter: ReplicaId| {
         (voter.node, candidates::of_voter(&control.cluster, handle, &status, voter))

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::handle::Replica;
-use crate::replica::{Replicas, candidates, quiescence};
+use crate::replica::{Replicas, candidates, preference, quiescence};
 
 /// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
 const LATE: Duration = Duration::from_millis(150);
@@ -131,7 +131,7 @@ fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
     cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
-/// The number of unsuspected voters that come before this node. The fittest is first, and the preferred one wins a tie.
+/// The number of unsuspected voters that come before this node. The fittest is first, and the better rank wins a tie.
 fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
     let directory = cluster.catalog.current();
@@ -140,7 +140,9 @@ fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let silent = cluster.peers.silences().reported_by(own.node);
     let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
     let mut in_line: Vec<_> = in_line.filter(|voter| !silent.contains(&voter.node)).collect();
-    in_line
-        .sort_by_cached_key(|voter| Reverse(candidates::reported(cluster, voter.node).fitness()));
+    in_line.sort_by_cached_key(|voter| {
+        let fitness = candidates::reported(cluster, voter.node).fitness();
+        (Reverse(fitness), preference::rank(&directory, record, voter.node))
+    });
     in_line.into_iter().position(|voter| *voter == own).map(|place| place as u32)
 }

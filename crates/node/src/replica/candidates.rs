@@ -47,7 +47,7 @@ pub(crate) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
         false => cluster.is_live(node),
     };
     Candidate {
-        is_unreachable: !is_live,
+        is_unreachable: !is_live || state.has_ended(),
         has_just_started: cluster.leases.may_be_silent(node),
         is_stopping: state.is_stopping,
         has_wrong_clock: state.is_clock_unsynced || has_offset,

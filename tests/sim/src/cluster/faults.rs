@@ -81,6 +81,20 @@ impl Cluster {
         sim_node.disk.crash(|unsynced| random.random_range(0..=unsynced));
     }
 
+    /// Shuts a running node down, as SIGTERM does. It is up until it has finished.
+    pub fn terminate(&mut self, node: u32) {
+        self.fault("terminate", json!({ "node": node }));
+        self.sim_node(node).sigterm.notify_one();
+    }
+
+    /// Resets the new connections of all nodes to a node that is down, as its machine does while nothing listens.
+    pub fn refuse_until_restart(&mut self, node: u32) {
+        for other in self.nodes().into_iter().filter(|other| *other != node) {
+            let (_, latency) = self.default_latency(&self.host(other), &self.host(node));
+            self.refuse_connections(other, node, 2 * latency);
+        }
+    }
+
     /// The next `times` nodes that reach this step of a snapshot lose power there.
     pub fn crash_at(&mut self, step: Step, times: u32) {
         self.fault("crash_at", json!({ "step": step.name(), "times": times }));
@@ -94,6 +108,7 @@ impl Cluster {
         }
         let host = Arc::clone(&self.sim_node(node).host);
         self.fault("restart", json!({ "node": node }));
+        self.links.remove_refusals(&host);
         self.sim.bounce(&*host);
         self.nodes.get_mut(&node).expect("the node exists").up = true;
     }
@@ -169,8 +184,8 @@ impl Cluster {
         self.links.add_firewall(&from, &to);
     }
 
-    /// Resets the new connections from one node to another, as a proxy does that cannot reach its target. Without
-    /// this, a connection to a killed node hangs.
+    /// Resets the new connections from one node to another, as a proxy does that cannot reach its target, until
+    /// the target restarts. Without this, a connection to a killed node hangs.
     pub fn refuse_connections(&mut self, from: u32, to: u32, round_trip: Duration) {
         let (from, to) = (self.host(from), self.host(to));
         self.fault("refuse", json!({ "from": &*from, "to": &*to }));
@@ -352,13 +367,16 @@ impl Cluster {
     }
 
     pub(super) fn reset_latency(&mut self, a: &Host, b: &Host) {
+        let (min, max) = self.default_latency(a, b);
+        self.sim.set_link_latency(&**a, &**b, min);
+        self.sim.set_link_max_message_latency(&**a, &**b, max);
+    }
+
+    fn default_latency(&self, a: &Host, b: &Host) -> (Duration, Duration) {
         let region = |host: &Host| {
             self.hosts.iter().find(|(other, _)| other == host).map(|(_, region)| region)
         };
-        let is_near = region(a) == region(b);
-        let (min, max) = if is_near { self.layout.near } else { self.layout.far };
-        self.sim.set_link_latency(&**a, &**b, min);
-        self.sim.set_link_max_message_latency(&**a, &**b, max);
+        if region(a) == region(b) { self.layout.near } else { self.layout.far }
     }
 
     /// Leaves this many bytes free on a node's disk.

@@ -10,6 +10,7 @@ use latitude_node::{Node, NodeConfig, Ports, ReadMode};
 use latitude_storage::Engine;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_types::RangeId;
+use tokio::sync::Notify;
 
 use super::NO_PANIC;
 use super::activity::Activity;
@@ -41,17 +42,30 @@ pub(super) struct Program {
     pub(super) activity: Activity,
     pub(super) crash_point: Arc<CrashPoint>,
     pub(super) read_mode: NextReadMode,
+    pub(super) sigterm: Arc<Notify>,
+    /// Set when the node has shut down, until its host crashes.
+    pub(super) has_exited: Arc<AtomicBool>,
 }
 
 impl Program {
-    /// Runs until the node stops with a fatal error, and records the error.
+    /// Runs until the node shuts down, or stops with a fatal error, which it records.
     pub(super) async fn run(&self) {
         let why = match self.start().await {
             Ok(node) => {
                 let node = Arc::new(node);
                 *self.node.lock().expect(NO_PANIC) = Arc::downgrade(&node);
                 self.activity.started();
-                node.failed().await
+                tokio::select! {
+                    biased;
+                    why = node.failed() => why,
+                    () = self.sigterm.notified() => {
+                        let node = Arc::into_inner(node).expect("the cluster borrows a node only between steps");
+                        if node.shut_down().await {
+                            return self.has_exited.store(true, Ordering::Relaxed);
+                        }
+                        "its shutdown timed out".into()
+                    }
+                }
             }
             Err(error) => format!("it did not start: {error:#}"),
         };

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 use super::fault::{Action, Party};
-use crate::cluster::{ClientHost, Cluster, Pending};
+use crate::cluster::{ClientHost, Cluster, Crash, Pending};
 use crate::violation::Check;
 
 /// More space than any run needs.
@@ -84,6 +84,9 @@ impl Nemesis {
             Action::Down(node, how) => {
                 *self.down.entry(node).or_default() += 1;
                 cluster.crash(node, how);
+                if how == Crash::Killed {
+                    cluster.refuse_until_restart(node);
+                }
             }
             Action::Up(node) => {
                 if let Some(times) = self.down.get_mut(&node) {

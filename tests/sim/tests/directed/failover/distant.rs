@@ -1,5 +1,7 @@
 //! How long a failover takes between the regions of the benchmarks, and the faults that must cause none.
 
+mod successors;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,9 +34,18 @@ fn distant() -> Layout {
 
 /// Runs a script with round trips of 80, 150 and 220 ms, on a range that us leads. Its next voter is eu.
 fn play_distant(layout: Layout, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
-    let place = ["us", "eu", "ap"]
-        .map(|region| wire::RegionReplicas { region: region.into(), replicas: 1 });
-    let keyspace = wire::CreateKeyspaceRequest { place: place.into(), ..split_at(&[]) };
+    play_placed(layout, ["us", "eu", "ap"], 1, script);
+}
+
+/// The same with this order of the regions, and this number of ranges.
+fn play_placed(
+    layout: Layout,
+    regions: [&str; 3],
+    ranges: u32,
+    script: impl AsyncFnOnce(&Script) -> Result<()> + 'static,
+) {
+    let place = regions.map(|region| wire::RegionReplicas { region: region.into(), replicas: 1 });
+    let keyspace = wire::CreateKeyspaceRequest { place: place.into(), ranges, ..split_at(&[]) };
     play(layout, keyspace, async move |test| {
         let client = test.host.name().clone();
         test.on(move |cluster| {
@@ -107,7 +118,7 @@ async fn keeps_leader(test: &Script, faults: impl Future<Output = ()>) -> Result
 fn a_dead_leader_costs_a_second_and_a_silent_one_less_than_two() {
     let cases = [
         ("killed", kill as fn(&mut Cluster), 9, 1, 1_150),
-        ("large puts", kill, 9, 70 << 10, 1_350),
+        ("large puts", kill, 9, 70 << 10, 1_150),
         ("isolated", isolate, 9, 1, 1_900),
         ("level 8", kill, 8, 1, 1_700),
     ];
