@@ -143,7 +143,8 @@ async fn a_made_up_node_is_refused(host: &ClientHost, at: u32) -> anyhow::Result
         ..wire::Command::default()
     };
     let mut token = Token::decode(&host.send(at, command.clone()).await?.token)?;
-    token.observe_own_write(NodeId(9), token.clock());
+    // The read of an absent key leaves the clock at zero, which would name no write.
+    token.observe_own_write(NodeId(9), token.clock().next());
     let command = wire::Command { token: token.encode().into(), ..command };
     let error = host.send(at, command).await.err().context("the token was accepted")?;
     ensure!(error.reason == Reason::TokenInvalid, "{error:?}");

@@ -158,7 +158,7 @@ fn a_region_that_is_cut_off_reads_the_old_rows_of_160_ranges() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes most of a minute"]
 fn a_region_that_is_cut_off_reads_the_old_rows_of_1000_ranges() {
     read_all_in_a_cut(2, 1_000);
 }

@@ -81,7 +81,8 @@ fn the_slow_log_and_the_metrics_name_the_node_with_a_slow_disk_and_its_sync() {
 fn a_log_write_that_waits_for_its_leaders_disk_names_the_sync() {
     let mut cluster =
         started(Layout { nodes: 1, regions: vec!["eu".into()], ..Layout::coarse(602) });
-    cluster.slow_disk(1, SLOW_SYNC);
+    // A sync takes at least half of this, and a request is slow from 500 ms on.
+    cluster.slow_disk(1, 2 * SLOW_SYNC);
     put(&mut cluster, 1, Level::Strict);
     let slow = events(&mut cluster, "slow").events;
     assert!(!nodes_with(&slow, "ms: sync_ms=").is_empty(), "{slow:?}");
