@@ -22,7 +22,7 @@ export interface LatitudeStoreOptions extends AdapterOptions {
 export interface MiddlewareOptions extends Omit<SessionOptions, "store"> {
   /**
    * Selects the requests that call `destroy` or `regenerate`. If the login cannot be loaded, they get an empty session,
-   * and all others fail. The default selects the paths that end in `/logout`.
+   * and fail only if they call neither. All others fail at once. The default selects the paths that end in `/logout`.
    */
   endsLogin?: (req: Request) => boolean;
 }

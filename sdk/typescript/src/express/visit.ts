@@ -65,7 +65,8 @@ export class Visit extends LoginStore {
   /** Runs express-session with this store. */
   serve(res: Response, next: NextFunction): void {
     const req = this.#req;
-    afterHeaders(res, () => this.#setCookies(res));
+    // The upgrade to a WebSocket has no response, so sites pass `{}`.
+    if (typeof res.writeHead === "function") afterHeaders(res, () => this.#setCookies(res));
     void session({ ...this.#site.options, store: this })(req, res, (error?: unknown) => {
       if (!error && req.sessionStore === (this as object) && req.session) this.#begin(res, next);
       next(error);
@@ -116,6 +117,8 @@ export class Visit extends LoginStore {
     if (!savesUnchanged || this.#loadError) this.#clean = stateOf(req.sessionID, req.session);
     beforeEnd(res, next, {
       prepare: () => {
+        // The handler has taken the user for a visitor, so its page could report a logout that has not happened.
+        if (this.#loadError && !this.#isUnset() && res.statusCode < 500) return Promise.reject(this.#loadError);
         const isDirty = this.#isDirty();
         if (isDirty && res.headersSent) warn(LATE_SAVE);
         return isDirty || this.#queued || this.#logoutError || this.#isUnset() ? this.#finish() : undefined;

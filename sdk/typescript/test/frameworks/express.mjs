@@ -126,23 +126,31 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
     await eventually(() => user.sees(cutOff, "/", "ada"));
   });
 
-  test("the empty session of a failed load replaces no login", async () => {
+  test("the empty session of a failed load replaces no login, and fakes no logout", async () => {
     const user = await loggedIn(site);
     // The read orders the put after the login.
     await keysOf(user.id);
     await db.put(`${user.id}/data`, "damaged");
     const lenient = await open({ saveUninitialized: true, endsLogin: () => true }, (app) => {
       app.get("/note", (req, res) => ((req.session.note = 1), res.send("noted")));
+      app.get("/forget", (req, res) => (delete req.session.user, res.send("bye")));
       app.get("/passport", async (req, res) => (await call(req, "save"), await call(req, "regenerate"), res.send("bye")));
     });
     assert.match(await user.get(site), /^500 /);
-    await user.sees(lenient, "/", "anonymous");
-    assert.deepEqual(user.received, []);
-    assert.match(await user.get(lenient, "/note"), /^500 /);
-    assert.deepEqual(user.received, []);
+    for (const path of ["/", "/note", "/forget"]) {
+      assert.match(await user.get(lenient, path), /^500 .*JSON/, path);
+      assert.deepEqual(user.received, []);
+    }
     const { id } = user;
     await user.sees(lenient, "/passport", "bye");
     assert(user.id !== id && !(await keysOf(id))[0].exists);
+  });
+
+  test("the upgrade to a WebSocket loads the login without a response", async () => {
+    const user = await loggedIn(site);
+    const req = { url: "/", headers: { cookie: [...user.cookies].map((pair) => pair.join("=")).join("; ") } };
+    await promisify(site.store.middleware({ secret: SECRET }))(req, {});
+    assert.equal(req.session.user, "ada");
   });
 
   test("both cookies have the same attributes, and a page without a change sets neither", async () => {
