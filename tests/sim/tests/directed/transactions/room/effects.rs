@@ -125,6 +125,25 @@ fn concurrent_writes_never_spend_the_same_freed_bytes() {
 }
 
 #[test]
+fn of_two_moves_of_one_key_behind_the_same_entry_only_one_applies() {
+    play(layout(9, 3), limited(), async |script| {
+        fill(script).await?;
+        script.lead("a", 1).await?;
+        ensure_size(script, 1200).await?;
+        // Both moves wait for the put's entry. Without their claims, both would then read the same old row.
+        let requests = [
+            command(Level::Strict, put("c", 199)),
+            commit(moved("a", "d", 199)),
+            commit(moved("a", "e", 199)),
+        ];
+        let sent = join_all(requests.map(|request| script.host.send(1, request))).await;
+        let after = keys(script).await?;
+        ensure!(after.len() == 6 && after[0] == "b", "{after:?}");
+        sent.iter().find(|sent| sent.is_err()).map_or_else(|| bail!("{sent:?}"), ensure_full)
+    });
+}
+
+#[test]
 fn local_merges_of_siblings_pass_until_their_races_have_doubled_the_keyspace() {
     let siblings =
         wire::CreateKeyspaceRequest { r#type: wire::ValueType::Siblings as i32, ..limited() };
