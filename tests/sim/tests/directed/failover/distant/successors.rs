@@ -60,17 +60,17 @@ fn equal_voters_share_the_ranges_of_a_stopped_leader() {
 }
 
 #[test]
-fn the_next_region_wins_an_election_unless_its_clock_is_wrong() {
-    for (offset_ms, successor) in [(0, AP), (-450, EU)] {
+fn the_next_region_wins_an_election_unless_it_is_unfit() {
+    for (free_bytes, successor) in [(1 << 40, AP), (1 << 20, EU)] {
         play_placed(distant(), AP_SECOND, 1, async move |test| {
-            test.on(move |cluster| cluster.skew(AP, offset_ms)).await;
-            // The other nodes poll for the state of the clock.
-            sleep(6 * SECOND).await;
+            test.on(move |cluster| cluster.set_free_space(AP, free_bytes)).await;
+            // The other nodes poll for the free space.
+            sleep(4 * SECOND).await;
             let before = test.range_of("k").await?;
             outage(test, "v", kill).await?;
             let after = test.host.client_of(EU).admin().ranges(KEYSPACE).await?.remove(0);
             let expected = (successor, before.term + 1);
-            ensure!((after.leader, after.term) == expected, "{offset_ms} ms: {after:?}");
+            ensure!((after.leader, after.term) == expected, "{free_bytes}: {after:?}");
             Ok(())
         });
     }
