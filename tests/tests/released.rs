@@ -2,6 +2,8 @@
 //!
 //! `released/store-N` is the store of one node, written by the first release of format N. `store-splits` has ranges
 //! that have split; its node was killed. `store-expiry` has TTLs, locks, transactions and keyspace options.
+//! `store-folds` has ranges whose folds replace dependencies: those of `default` in its tables, and that of `late` in the
+//! journal of its killed node.
 
 mod expiry;
 
@@ -106,6 +108,25 @@ async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
     ] {
         let found = latitude(dir.path(), &node, line)?;
         ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");
+    }
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_whose_folds_replace_dependencies_opens_and_folds_further() -> Result<()> {
+    let dir = RunDir::new("released-folds")?;
+    let node = start(&dir, "store-folds").await?;
+    for (line, expected) in [
+        ("scan --level strict", Some("a\t2\nx\t2\n")),
+        ("scan --level strict --keyspace late", Some("a\t2\n")),
+        ("put x 3 --level causal --session mine", None),
+        ("scan --level strict --session mine", Some("a\t2\nx\t3\n")),
+    ] {
+        let found = latitude(dir.path(), &node, line)?;
+        let is_expected = expected.is_none_or(|expected| found.stdout == expected.as_bytes());
+        ensure!(found.status.success() && is_expected, "{line}: {found:?}");
     }
     node.stop().await?;
     dir.discard();
