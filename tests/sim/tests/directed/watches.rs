@@ -164,7 +164,10 @@ fn a_node_whose_disk_hangs_reports_a_stall_and_another_node_continues_the_watch(
         script.strict().put("k", "v").await?;
         script.purge_log("filler").await?;
         script.on(move |cluster| (cluster.slow_disk(late, 36_000 * SECOND), cluster.heal())).await;
-        sleep(3 * SECOND).await;
+        sleep(4 * SECOND).await;
+        // The clocks of an idle cluster stand still. This write takes them beyond the node's bound.
+        script.host.client_behind(other).keyspace("default").put("tick", "v").await?;
+        sleep(SECOND).await;
         let mut watcher = Watcher::resume(script, late, position).await?;
         tokio::time::timeout(5 * SECOND, watcher.until(|watcher| watcher.is_stalled)).await??;
         Watcher::resume(script, other, watcher.close()).await?.up_to("k=v").await?;
