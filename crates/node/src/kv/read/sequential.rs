@@ -180,7 +180,7 @@ impl Serving<'_> {
                 return Ok(Err(Shortfall { reason: Reason::ReplicaBehind, message }));
             }
             SequentialRead::Stale => {
-                let provable = age.map_or("unknown".into(), |bound| format!("up to {bound:?}"));
+                let provable = age.map_or("unknown".into(), |bound| format!("up to {bound:.3?}"));
                 let message = format!(
                     "the read allows a staleness of {:?}, but this replica's staleness is {provable}",
                     most.unwrap_or_default()
@@ -205,7 +205,7 @@ impl Serving<'_> {
     /// leader.
     fn too_far(&self, shortfall: Shortfall, took: Duration) -> Error {
         let message = format!(
-            "{}; a round trip to the leader takes {took:?}. Read from the leader, or allow more staleness",
+            "{}; a round trip to the leader takes {took:.3?}. Read from the leader, or allow more staleness",
             shortfall.message
         );
         let leader = self.handle.group.leadership().leader;

@@ -122,13 +122,13 @@ impl Serving<'_> {
 
     fn too_old(&self, age: &Age, most: Duration) -> Error {
         let what = match (age.base, age.streams) {
-            (Some(base), _) if base > most => format!("the range's log is up to {base:?}"),
+            (Some(base), _) if base > most => format!("the range's log is up to {base:.3?}"),
             (None, _) => "the range's log is unknown".into(),
             (_, Some((origin, Some(age)))) => {
-                format!("local writes from {origin} is up to {age:?}")
+                format!("local writes from {origin} is up to {age:.3?}")
             }
             (_, Some((origin, None))) => format!("local writes from {origin} is unknown"),
-            (Some(base), None) => format!("the replica is up to {base:?}"),
+            (Some(base), None) => format!("the replica is up to {base:.3?}"),
         };
         let message = format!(
             "the read allows a staleness of {most:?}, but on this node the staleness of {what}. \
