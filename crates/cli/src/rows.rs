@@ -231,7 +231,8 @@ pub(crate) enum RowError {
             1 => "it looks like a title or a comment, so remove it, or pass --comment; for missing last cells, pass \
                   --short-rows",
             _ if .found < .columns => "add the missing cells, or pass --short-rows to read them as empty",
-            _ => "put quotes around a cell that contains the separator",
+            _ => "put quotes around a cell that contains the separator; if the file has no header, name all its \
+                  columns with --columns",
         }
     )]
     Cells { found: usize, columns: usize },

@@ -45,8 +45,15 @@ impl Sample {
     fn of_json(head: &[u8], layout: &Layout) -> Option<Self> {
         let is_one_object =
             head.starts_with(b"{") && first_row(head, None).is_none_or(|object| object == head);
+        let may_have_members = match layout.dump.rows.as_deref() {
+            Some(path) if !layout.dump.object => {
+                let step = Splitter::members(b'\n', Some(path)).step(head);
+                step.ends.is_some() && step.taken > 0
+            }
+            _ => layout.dump.is_plain(),
+        };
         let names_key = layout.columns.as_ref().is_some_and(|columns| columns.key != "key");
-        (is_one_object && layout.dump.is_plain() && !names_key).then(|| Self {
+        (is_one_object && may_have_members && !names_key).then(|| Self {
             flags: vec!["--object"],
             description: "is one JSON object of keys and values",
             unnamed: None,

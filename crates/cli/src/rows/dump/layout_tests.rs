@@ -104,6 +104,8 @@ fn the_missing_flags_are_guessed_from_the_start_of_a_file() {
         ("{\"a\":{\"b\":", "", Some(("--object", None))),
         ("{\"a\":1}\n{\"a\":2}\n", "", None),
         ("{\"a\":1}", "--key id", None),
+        ("{\"d\":{\"a\":1}}", "--rows d", Some(("--object", None))),
+        ("{\"d\":[{\"a\":1}]}", "--rows d", None),
         (ZONES, "--format tsv", Some((both, Some(1)))),
         (ZONES, "--format tsv --comment #", Some(("--short-rows", Some(1)))),
         (ZONES, "--format tsv --columns a,b,c --key b", Some((both, None))),
