@@ -40,12 +40,12 @@ These clients share no thread and no connection with the flood. They are measure
 for up to 5 s after it.
 
   OK/S          successful operations of the flood per second; for watchers, events
-  CORES         CPU usage of all nodes beside the flood; IDLE: before it
+  CORES         CPU usage of all nodes beside the flood; IDLE CORES: before it
   P50, P99      latency of the light clients beside the flood; IDLE P50: before it
   DELAY         the most that a light request took longer than the idle median of its kind
   FAILED        light requests that failed; FLOOD FAILED: those of the flood, by reason
   PROMISE       kept: DELAY is at most 500 ms, no light request failed, no lock was lost, and no election occurred. \
-Otherwise broken. It is untested if no operation of the flood succeeded, or CORES is below IDLE + 0.25
+Otherwise broken. It is untested if no operation of the flood succeeded, or CORES is below IDLE CORES + 0.25
 
 With --output json, each row also has the longest renewal of a lock, and the slowest light request with its stages.
 
@@ -57,7 +57,7 @@ const COLUMNS: &[Column] = &[
     ("FLOOD", "/flood", 0),
     ("OK/S", "/operations_per_second", 0),
     ("CORES", "/node_cores/flood", 2),
-    ("IDLE", "/node_cores/idle", 2),
+    ("IDLE CORES", "/node_cores/idle", 2),
     ("IDLE P50", "/light/idle_ms/p50", 1),
     ("P50", "/light/flood_ms/p50", 1),
     ("P99", "/light/flood_ms/p99", 1),
@@ -171,6 +171,12 @@ async fn beside(
     row["longest_renewal_ms"] = json!(longest_renewal_ms);
     row["elections"] = json!(evidence.elections);
     row["promise"] = json!(evidence.verdict());
+    if row["promise"] == "untested" {
+        progress(&format!(
+            "{flood}: untested, because the flood failed or hardly loaded the nodes: stop other programs, or raise \
+             --in-flight"
+        ));
+    }
     Ok(row)
 }
 
