@@ -427,6 +427,7 @@ fn check_histories(seed: u64) {
         cluster.run_for(SECOND / 2).unwrap();
     }
     cluster.remove_all_delays();
+    (1..=nodes).for_each(|node| cluster.reset_clock(node));
     let summary = running.finish(&mut cluster, SECOND).and_then(|histories| histories.judge());
     let summary = summary.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
     assert_eq!(cluster.failures(), [], "seed {seed}");
