@@ -248,14 +248,15 @@ async fn hand_over_slow(control: &Control, slowness: Slowness) {
 /// Transfers the leaderships of a node that is stopping. Returns whether the first attempts finished within `time_limit`.
 pub(crate) async fn leave(control: &Control, time_limit: Duration) -> bool {
     let deadline = Instant::now() + time_limit;
-    let heartbeat = control.host.config.settings.heartbeat_interval;
-    // This node may be the nearest voter of its successors. Their votes and first entries are in flight.
-    let support_successors = || sleep(3 * control.cluster.peers.distance_max().min(heartbeat));
+    // The successors need this node for their quorums until they have found the end of a farther voter's log, and sent
+    // it the rest. That takes about five of their round trips, which may be longer than this node's.
+    let support_successors =
+        || sleep((7 * control.cluster.peers.distance_max()).min(time_limit / 5));
     offer_to_preferred(control, time_limit / 4).await;
     let is_done = hand_over(control, deadline.saturating_duration_since(Instant::now())).await;
     support_successors().await;
     // A node that stopped just before this one may have transferred its ranges here in the meantime.
-    if offer_to_preferred(control, time_limit / 4).await {
+    if offer_to_preferred(control, time_limit / 10).await {
         support_successors().await;
     }
     is_done

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use futures::future::try_join;
+use futures::future::{join, join_all, try_join};
 use latitude_client::{Level, wire};
 use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
 
-use super::{AP, EU, MS, US, distant, kill, outage, play_placed};
+use super::{AP, EU, MS, US, distant, kill, outage, play_distant, play_placed};
 use crate::directed::script::{SECOND, layout, play, put, split_at};
 
 /// The second region is ap, although eu is nearer to us and has the lower id.
@@ -39,6 +39,29 @@ fn each_range_of_a_stopped_leader_moves_once_to_the_next_region() {
         for (old, new) in before.iter().zip(admin.ranges(KEYSPACE).await?) {
             ensure!((new.leader, new.term) == (AP, old.term + 1), "{old:?} became {new:?}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn neither_the_transfer_nor_the_exit_of_a_stopped_leader_costs_half_a_second() {
+    play_distant(distant(), async |test| {
+        let write = async |number: u32| {
+            sleep(number * 50 * MS).await;
+            test.send(EU, Level::Strict, put("k", "v")).await.ok().map(|_| test.host.now())
+        };
+        let stop = async {
+            sleep(SECOND).await;
+            test.on(|cluster| cluster.terminate(US)).await;
+        };
+        let (successes, ()) = join(join_all((0..80).map(write)), stop).await;
+        ensure!(!test.on(|cluster| cluster.is_up(US)).await);
+        ensure!(successes.last().is_some_and(Option::is_some), "{successes:?}");
+        let mut successes = Vec::from_iter(successes.into_iter().flatten());
+        successes.sort();
+        let longest = successes.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max();
+        println!("{longest:?}");
+        ensure!(longest.is_some_and(|gap| gap < 500 * MS), "{longest:?}");
         Ok(())
     });
 }
