@@ -1,4 +1,4 @@
-//! Lints the shell scripts that build and test the packages.
+//! Lints the shell scripts that build and test the packages, and those that check compatibility.
 
 use std::process::Command;
 
@@ -7,11 +7,18 @@ use anyhow::Result;
 use crate::cargo::{self, run};
 use crate::packages;
 
-/// Runs shellcheck on every `*.sh` in `deploy` and `tests/packages`.
+/// Runs shellcheck on every `*.sh` in `deploy` and `tests/packages`, and on the scripts in `tests/compat`.
 pub(crate) fn check() -> Result<()> {
     packages::ensure_tools(&[("shellcheck", "shellcheck")])?;
     let mut find = Command::new("find");
-    find.current_dir(cargo::root()).args(["deploy", "tests/packages", "-name", "*.sh"]);
+    find.current_dir(cargo::root()).args([
+        "deploy",
+        "tests/packages",
+        "tests/compat",
+        "-type",
+        "f",
+    ]);
+    find.args(["(", "-name", "*.sh", "-o", "-path", "tests/compat/c[hl]*-*", ")"]);
     // With `+`, find fails if shellcheck fails.
     run(find.args(["-exec", "shellcheck", "--external-sources", "{}", "+"]))
 }
