@@ -60,7 +60,7 @@ run_each() {
 
 # Prints the commit of the last release.
 last_release() {
-    grep -oP '^const RELEASES: .* = \["\K\w+' "$ROOT/xtask/src/upgrade.rs"
+    grep -oP 'const RELEASES: .* = &\["\K\w+' "$ROOT/xtask/src/upgrade.rs"
 }
 
 # export_commit COMMIT DIR [PATH...]: writes the files of a commit into DIR. They get the current time, because cargo

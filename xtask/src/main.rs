@@ -38,6 +38,7 @@ mod target;
 mod test;
 mod unity;
 mod upgrade;
+mod verify;
 
 use std::env;
 use std::process::ExitCode;
@@ -105,8 +106,9 @@ cargo xtask <verb>
   fuzz [NAME]   Run all fuzz targets, or those whose names start with NAME, for one minute each.
                 `--time 5m` sets the time per target.
 
-  upgrade       Start a cluster of each earlier release and upgrade it node by node under load. The
-                first run builds the releases from the git history, which takes some minutes.
+  upgrade       Start a cluster of each earlier release and upgrade it node by node under load.
+                `upgrade COMMIT...` selects releases. Each is built once from the git history into
+                ~/.cache/latitude/released, which takes about ten minutes.
 
   release       Build the program once, and write an archive, a .deb, a wheel, the files of an image
                 and SHA256SUMS into target/dist. Refuses uncommitted changes. `--profile NAME`
@@ -115,6 +117,12 @@ cargo xtask <verb>
                 need root. `--only NAMES` selects some, as in `--only deb,wheel`.
                 `--target aarch64-unknown-linux-gnu` builds for ARM Linux on x86-64, writes
                 target/aarch64-unknown-linux-gnu/dist, and checks the packages under qemu.
+
+  verify        Run the slow checks of a release that have not passed on the current code, and
+                record each pass in tests/verified.txt. Refuses uncommitted changes. `--list` prints
+                the checks that are due and runs none. `--only NAMES` selects checks or groups, as in
+                `--only seeds,upgrade/8ae9baaf`. `--minutes N` starts no check that is expected to
+                end after that time. Exits with 0 only if no selected check is due any more.
 
   help          Print this text.
 ";
@@ -145,7 +153,9 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
             | "sim"
             | "planted"
             | "fuzz"
+            | "upgrade"
             | "release"
+            | "verify"
     );
     ensure!(takes_args || args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     match verb {
@@ -164,8 +174,9 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "sim" => sim::sim(&args),
         "planted" => planted::planted(&args),
         "fuzz" => fuzz::fuzz(&args),
-        "upgrade" => upgrade::upgrade(),
+        "upgrade" => upgrade::upgrade(&args),
         "release" => release::release(&args),
+        "verify" => verify::verify(&args),
         "help" | "-h" | "--help" => {
             print!("{HELP}");
             Ok(())

@@ -9,17 +9,18 @@
 //! The same test or seed must pass without the bug. That run is the control.
 
 mod directed;
-mod patches;
+pub(crate) mod patches;
 mod seeds;
 
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use self::directed::Control;
+use crate::cargo::root;
 use crate::programs::{self, process};
 use crate::setup::{Build, setup};
 use crate::test::{format_duration, now};
@@ -134,6 +135,14 @@ pub(crate) fn check_directed() -> Result<()> {
     let programs = programs::build()?;
     let bugs = directed::ALL.iter();
     conclude(&in_parallel(bugs, |bug| bug.missed(&programs, Control::AlreadyPassed, LIMIT)))
+}
+
+/// The bugs that seeds must find. Reads their names from the source, so that it needs no build.
+pub(crate) fn seeded_bugs() -> Result<Vec<String>> {
+    const FILE: &str = "crates/probe/src/bug.rs";
+    let source = fs::read_to_string(root().join(FILE)).context(FILE)?;
+    let names = source.lines().filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\","));
+    Ok(names.filter(|name| Part::for_bug(name) == Part::Seeds).map(str::to_owned).collect())
 }
 
 fn conclude(missed: &[String]) -> Result<()> {

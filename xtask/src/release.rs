@@ -23,6 +23,9 @@ use crate::{docs, packages};
 
 const PACKAGE: &str = "latitude-server";
 
+/// The pathspecs of all files but those in which checks record their results.
+pub(crate) const SOURCES: &[&str] = &[".", ":!tests/verified.txt", ":!xtask/planted-seeds.txt"];
+
 /// The programs that packaging needs, with their Debian packages.
 const TOOLS: [(&str, &str); 4] =
     [("strip", "binutils"), ("objdump", "binutils"), ("dpkg-deb", "dpkg"), ("zip", "zip")];
@@ -86,10 +89,17 @@ pub(crate) fn release(args: &[String]) -> Result<()> {
     if options.check { check::run(&tests, &dist) } else { Ok(()) }
 }
 
-/// Returns the commit of a checkout that has no uncommitted changes.
-fn clean_commit(checkout: &Path) -> Result<String> {
+/// The names of the package tests for this machine.
+pub(crate) fn test_names() -> Result<Vec<String>> {
+    let tests = check::select(&cargo::root().join("tests/packages"), &[])?;
+    Ok(tests.into_iter().map(|test| test.name).collect())
+}
+
+/// Returns the commit of a checkout that has no uncommitted changes, except in the files that checks write.
+pub(crate) fn clean_commit(checkout: &Path) -> Result<String> {
     let git = |args: &[&str]| output(Command::new("git").current_dir(checkout).args(args));
-    let changes = git(&["status", "--porcelain", "--untracked-files=normal"])?;
+    let changes =
+        git(&[&["status", "--porcelain", "--untracked-files=normal", "--"], SOURCES].concat())?;
     ensure!(
         changes.is_empty(),
         "a release must match a commit; commit or remove these changes:\n{}",
@@ -180,7 +190,7 @@ fn bundle(dist: &Path) -> Result<()> {
 }
 
 /// The sorted names of a directory's entries.
-fn file_names(dir: &Path) -> Result<Vec<String>> {
+pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         names.push(entry?.file_name().to_string_lossy().into_owned());

@@ -55,11 +55,20 @@ const REPAIR: &str = "--workload mixed --loopback --nodes 5 --time 300 --rate 40
     --nemesis slow-disk-leader,starved-leader,full-leader,flip-filters,flip-footer \
     --report target/jepsen-repair.html";
 
+/// The runs of `cargo xtask jepsen` without arguments, by name.
+pub(crate) const JEPSEN_RUNS: [(&str, &str); 5] = [
+    ("wide", WIDE),
+    ("causes", CAUSES),
+    ("links", LINKS),
+    ("repair", REPAIR),
+    ("standard", STANDARD),
+];
+
 /// `--nightly` starts new random runs for this long.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
 
-/// Runs the fault harness on real processes. Without arguments it runs [`WIDE`], [`CAUSES`], [`LINKS`], [`REPAIR`] and
-/// [`STANDARD`]; with `--nightly` it repeats random runs for hours.
+/// Runs the fault harness on real processes. Without arguments it makes the [`JEPSEN_RUNS`]; with `--nightly` it
+/// repeats random runs for hours.
 #[expect(clippy::disallowed_methods, reason = "measures real time; nothing here is simulated")]
 pub(crate) fn jepsen(args: &[String]) -> Result<()> {
     // No `--bins`: `latitude-preload` is a library that the nodes load.
@@ -70,7 +79,7 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
         // The report goes to `target`, which may not exist if cargo has another target directory.
         std::fs::create_dir_all("target").context("cannot create target")?;
         if args.is_empty() {
-            for line in [WIDE, CAUSES, LINKS, REPAIR] {
+            for (_, line) in JEPSEN_RUNS {
                 let ran = Command::new(&harness).args(line.split(' ')).status();
                 let status = ran.with_context(|| format!("cannot start {}", harness.display()))?;
                 if !status.success() {
@@ -78,9 +87,9 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
                     std::process::exit(status.code().unwrap_or(2));
                 }
             }
+            return Ok(());
         }
-        let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
-        return exec(&harness, |harness| harness.args(standard).args(args));
+        return exec(&harness, |harness| harness.args(args));
     }
     let started = Instant::now();
     while started.elapsed() < NIGHTLY {

@@ -4,29 +4,39 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
-use crate::cargo::{self, Metadata, cargo, run};
-use crate::setup::{Build, setup};
+use crate::cargo::{self, cargo, run};
+use crate::setup::{Build, cache_dir, setup};
 
 /// The earlier releases, as in docs/reference/releases.md. The newest comes first, because most upgrades start there.
-const RELEASES: [&str; 5] = ["2ac5bc2b", "9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
+#[rustfmt::skip] // tests/packages/lib.sh reads this line.
+pub(crate) const RELEASES: &[&str] = &["8ae9baaf", "2ac5bc2b", "9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
 
-/// Builds the releases if necessary, and runs the test that upgrades from each.
-pub(crate) fn upgrade() -> Result<()> {
+/// Builds the named releases if necessary, or all of them, and runs the test that upgrades from each.
+pub(crate) fn upgrade(names: &[String]) -> Result<()> {
+    let releases = select(names)?;
     setup(Build::Optimized)?;
     // With the test target, both commands have the same features and share one build.
     run(&mut cargo(&["build", "--workspace", "--bin", "latitude", "--test", "cluster"]))?;
     let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::"];
-    for release in RELEASES {
+    for release in releases {
         run(cargo(&test).env("LATITUDE_RELEASED_BIN", released(release)?))?;
     }
     Ok(())
 }
 
+fn select(names: &[String]) -> Result<Vec<&'static str>> {
+    if let Some(unknown) = names.iter().find(|name| !RELEASES.contains(&name.as_str())) {
+        bail!("`{unknown}` is no release; the releases are {}", RELEASES.join(", "));
+    }
+    let is_named = |release: &&str| names.is_empty() || names.iter().any(|name| name == release);
+    Ok(RELEASES.iter().copied().filter(is_named).collect())
+}
+
 /// Returns the program of a release. Builds it once from the history of this repository.
 fn released(release: &str) -> Result<PathBuf> {
-    let dir = Metadata::load()?.target_dir()?.join("released").join(release);
+    let dir = cache_dir()?.join("released").join(release);
     let program = dir.join("latitude");
     if program.exists() {
         return Ok(program);
@@ -51,5 +61,27 @@ fn released(release: &str) -> Result<PathBuf> {
     run(build.arg(&built).current_dir(&source))?;
     fs::rename(built.join("debug/latitude"), &program)?;
     fs::remove_dir_all(&built)?;
+    fs::remove_dir_all(&source)?;
+    fs::remove_file(&archive)?;
     Ok(program)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_earlier_release_of_the_manual_is_tested() {
+        let page = fs::read_to_string(cargo::root().join("docs/reference/releases.md")).unwrap();
+        let table = page.split("\n## ").next().unwrap();
+        let listed = table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        assert_eq!(listed.rev().collect::<Vec<_>>(), RELEASES);
+    }
+
+    #[test]
+    fn arguments_select_releases() {
+        assert_eq!(select(&[]).unwrap(), RELEASES);
+        assert_eq!(select(&["ba7679d".into()]).unwrap(), ["ba7679d"]);
+        assert!(select(&["0.5".into()]).unwrap_err().to_string().contains("8ae9baaf"));
+    }
 }

@@ -15,15 +15,16 @@ use super::{judge, passes};
 use crate::cargo::{Metadata, cargo, output, root};
 
 /// A bug: one replacement in one file.
-pub(super) struct Patch {
-    pub(super) name: &'static str,
-    file: &'static str,
+#[derive(Debug)]
+pub(crate) struct Patch {
+    pub(crate) name: &'static str,
+    pub(crate) file: &'static str,
     /// The correct code. It occurs exactly once in the file.
     right: &'static str,
     wrong: &'static str,
     /// The arguments of `cargo test` that select the test's program.
-    program: &'static str,
-    test: &'static str,
+    pub(crate) program: &'static str,
+    pub(crate) test: &'static str,
 }
 
 const CONTROLLER: &str = "crates/placement/src/controller.rs";
@@ -36,7 +37,7 @@ const NODE: &str = "-p latitude-node -p latitude-sim --lib";
 const SIM: &str = "-p latitude-node -p latitude-sim-runner --test sim";
 
 /// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
-pub(super) const ALL: &[Patch] = &[
+pub(crate) const ALL: &[Patch] = &[
     Patch {
         name: "p34-get-unchecked",
         file: "crates/node/src/kv/read/causal.rs",

@@ -35,6 +35,7 @@ pub(super) fn missed(arguments: &Arguments) -> Result<Vec<String>> {
     let listed = output(Command::new(&program).arg("--plants"))?;
     let bugs: Vec<_> = listed.lines().filter(|bug| Part::for_bug(bug) == Part::Seeds).collect();
     ensure!(!bugs.is_empty(), "this build has no injected bugs: enable debug assertions");
+    ensure!(bugs == super::seeded_bugs()?, "`seeded_bugs` misreads the list of injected bugs");
     for name in arguments.only.iter().filter(|name| Part::for_bug(name) == Part::Seeds) {
         ensure!(
             bugs.contains(&name.as_str()),

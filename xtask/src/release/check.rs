@@ -13,7 +13,7 @@ use crate::test::{format_duration, now};
 /// A script that takes the directory of a release as its argument.
 #[derive(Debug)]
 pub(super) struct Test {
-    name: String,
+    pub(super) name: String,
     script: PathBuf,
 }
 
