@@ -40,6 +40,10 @@ pub(crate) struct Args {
     /// `none` disables faults
     #[arg(long, value_name = "FAULT", value_delimiter = ',', default_value = "kill,partition", default_value_if("soak", "true", "all"), conflicts_with_all = ["to", "judge"])]
     pub nemesis: Vec<Nemesis>,
+    /// Faults that may be skipped if this machine or this cluster does not allow them. If another fault must be
+    /// skipped, the run fails before its load
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', default_value = "all", hide_possible_values = true, conflicts_with_all = ["to", "judge"])]
+    pub may_skip: Vec<Nemesis>,
     /// Duration of the load, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "60", default_value_if("soak", "true", "3600"), value_parser = seconds)]
     pub time: Duration,
@@ -219,11 +223,17 @@ impl Args {
 
     /// Returns the selected faults, without duplicates.
     pub(crate) fn faults(&self) -> Vec<Fault> {
-        let is_selected = |fault: &Fault| {
-            self.nemesis.contains(&Nemesis::All) || self.nemesis.contains(&Nemesis::One(*fault))
-        };
-        Fault::ALL.into_iter().filter(is_selected).collect()
+        Fault::ALL.into_iter().filter(|fault| includes(&self.nemesis, *fault)).collect()
     }
+
+    /// Whether the run may go on without this fault.
+    pub(crate) fn allows_skip(&self, fault: Fault) -> bool {
+        includes(&self.may_skip, fault)
+    }
+}
+
+fn includes(choices: &[Nemesis], fault: Fault) -> bool {
+    choices.contains(&Nemesis::All) || choices.contains(&Nemesis::One(fault))
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {

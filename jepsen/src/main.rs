@@ -109,13 +109,17 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         None => Target::find(&args.to).await.context("cannot reach the cluster")?,
     };
     if let Some(bed) = &bed {
-        plan.faults.retain(|fault| match fault.skip_reason(bed) {
-            Some(skip_reason) => {
-                println!("skipped: {}: {skip_reason}", fault.name());
-                false
+        for fault in &plan.faults {
+            if let Some(reason) = fault.skip_reason(bed) {
+                let name = fault.name();
+                ensure!(
+                    args.allows_skip(*fault),
+                    "cannot inject {name}, and --may-skip omits it: {reason}"
+                );
+                println!("skipped: {name}: {reason}");
             }
-            None => true,
-        });
+        }
+        plan.faults.retain(|fault| fault.skip_reason(bed).is_none());
         let names = |names: Vec<String>| names.join(", ");
         println!(
             "{} nodes, seed {}, detours {}; workloads: {}; faults: {}",

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -81,4 +82,18 @@ async fn a_truncated_journal_is_detected_only_with_the_sync_marker() -> Result<(
     assert!(!loses_silently(true).await?, "an acknowledged write is gone");
     assert!(loses_silently(false).await?, "the injected bug was not found");
     Ok(())
+}
+
+#[test]
+fn a_run_fails_if_it_would_skip_a_fault_that_it_may_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut harness = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"));
+    harness.args(
+        "--loopback --nodes 1 --regions 1 --time 1 --nemesis kill,pause --may-skip kill".split(' '),
+    );
+    let ran = harness.arg("--dir").arg(dir.path().join("run")).output().unwrap();
+    let error = String::from_utf8_lossy(&ran.stderr);
+    assert_eq!(ran.status.code(), Some(2), "{error}");
+    assert!(error.contains("cannot inject pause"), "{error}");
+    assert!(String::from_utf8_lossy(&ran.stdout).contains("skipped: kill"));
 }
