@@ -123,6 +123,8 @@ cargo xtask <verb>
                 the checks that are due and runs none. `--only NAMES` selects checks or groups, as in
                 `--only seeds,upgrade/8ae9baaf`. `--minutes N` starts no check that is expected to
                 end after that time. Exits with 0 only if no selected check is due any more.
+                `--build` only brings the shipped program, target/verify/latitude, and its packages
+                in target/dist up to date.
 
   help          Print this text.
 ";

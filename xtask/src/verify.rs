@@ -8,6 +8,7 @@ mod checks;
 mod passes;
 mod programs;
 
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::test::{format_duration, now};
 #[derive(Debug, Default)]
 struct Arguments {
     list: bool,
+    /// Only bring the shipped program and its packages up to date.
+    build: bool,
     /// Names of checks and groups. An empty list selects all.
     only: Vec<String>,
     limit: Option<Duration>,
@@ -36,6 +39,7 @@ impl Arguments {
             let mut value = || args.next().with_context(|| format!("{flag} needs a value"));
             match flag.as_str() {
                 "--list" => parsed.list = true,
+                "--build" => parsed.build = true,
                 "--only" => parsed.only.extend(value()?.split(',').map(str::to_owned)),
                 "--minutes" => {
                     let minutes: u32 =
@@ -46,6 +50,8 @@ impl Arguments {
             }
         }
         ensure!(!parsed.list || parsed.limit.is_none(), "--list runs nothing, so omit --minutes");
+        let is_alone = !parsed.list && parsed.only.is_empty() && parsed.limit.is_none();
+        ensure!(!parsed.build || is_alone, "--build runs no check, so it takes no other argument");
         Ok(parsed)
     }
 
@@ -74,21 +80,34 @@ pub(crate) fn verify(args: &[String]) -> Result<()> {
     let (root, checks) = (root(), checks::all()?);
     let checkout = Checkout { root: &root, version: metadata.version_of("xtask")? };
     let selected = arguments.select(&checks)?;
-    let mut passes = Passes::load(&root)?;
-    passes.retain(|name| checks.iter().any(|check| check.name == name));
     if arguments.list {
-        print!("{}", list(&checkout.due(&selected, &passes)?, selected.len()));
+        print!("{}", list(&checkout.due(&selected, &Passes::load(&root)?)?, selected.len()));
         if clean_commit(&root).is_err() {
             println!("This list is for the last commit, and ignores the uncommitted changes.");
         }
         return Ok(());
     }
     clean_commit(&root)?;
-    let due = checkout.due(&selected, &passes)?;
+    let _lock = lock(&root)?;
     let mut programs = Programs::new(metadata.target_dir()?);
+    if arguments.build {
+        programs.prepare(Need::Shipped)?;
+        println!("verify: the shipped program is {}", programs.shipped().display());
+        return Ok(());
+    }
+    let mut passes = Passes::load(&root)?;
+    passes.retain(|name| checks.iter().any(|check| check.name == name));
+    let due = checkout.due(&selected, &passes)?;
     checkout.run(&due, arguments.limit, &mut passes, &mut programs)?;
     println!("verify: all {} selected checks have passed on this code", selected.len());
     Ok(())
+}
+
+/// Excludes a second run in this checkout, which would overwrite the passes of the first, and use the same ports.
+fn lock(root: &Path) -> Result<File> {
+    let dir = File::open(root).with_context(|| format!("cannot open {}", root.display()))?;
+    dir.try_lock().context("another `cargo xtask verify` is running in this checkout")?;
+    Ok(dir)
 }
 
 /// A check that has not passed with its current inputs.
@@ -144,14 +163,20 @@ impl Checkout<'_> {
         programs: &mut Programs,
     ) -> Result<()> {
         let started = now();
-        let (mut failed, mut left) = (Vec::new(), 0);
+        let (mut failed, mut left) = (Vec::new(), Vec::new());
         for (index, due) in due.iter().enumerate() {
             let Check { name, need, .. } = due.check;
-            let end = started.elapsed() + programs.expected(*need) + due.expected;
-            // The fix of a failure would outdate the shipped program, which takes long to build.
-            let is_premature = *need >= Need::Shipped && !failed.is_empty();
-            if is_premature || limit.is_some_and(|limit| end > limit) {
-                left += 1;
+            let build = programs.expected(*need);
+            let expected = build + due.expected;
+            if !build.is_zero() && !failed.is_empty() {
+                println!(
+                    "verify: {name} is not started, because a fix would outdate its optimized build"
+                );
+                left.push(expected);
+                continue;
+            }
+            if limit.is_some_and(|limit| started.elapsed() + expected > limit) {
+                left.push(expected);
                 continue;
             }
             println!("\n══ verify {}: {name} ══", index + 1);
@@ -165,14 +190,16 @@ impl Checkout<'_> {
                 }
             }
         }
-        println!(
-            "\nverify: {} passed, {} failed, {left} not started",
-            due.len() - failed.len() - left,
-            failed.len()
-        );
+        let passed = due.len() - failed.len() - left.len();
+        println!("\nverify: {passed} passed, {} failed, {} not started", failed.len(), left.len());
         ensure!(failed.is_empty(), "failed; repeat with `--only {}`", failed.join(","));
-        ensure!(left == 0, "the other checks did not fit into --minutes; run this command again");
-        Ok(())
+        match left.into_iter().max() {
+            Some(longest) => bail!(
+                "some checks did not fit into the time; run again, at least once with `--minutes {}` or more",
+                minutes(longest) + 1
+            ),
+            None => Ok(()),
+        }
     }
 
     /// Records a pass, unless the check may have seen other inputs than those of its key.

@@ -24,13 +24,14 @@ pub(super) const PRODUCT: &[&str] = &[
     "benches",
     ":!benches/floors.toml",
     ":(exclude,glob)crates/*/tests/**",
+    ":(exclude,glob)crates/*/*.md",
 ];
 /// The files that decide how the shipped program is compiled and linked.
 pub(super) const BUILD: &[&str] =
-    &["xtask/src/release*", "xtask/src/archive.rs", "xtask/src/unity.rs"];
+    &["xtask/src/release*", "xtask/src/archive.rs", "xtask/src/unity.rs", "xtask/src/target.rs"];
 const SIMULATION: &[&str] =
     &["jepsen/checker", "tests/sim/Cargo.toml", "tests/sim/src", "tests/sim/runner"];
-const PROCESS_TESTS: &[&str] = &["tests/Cargo.toml", "tests/src", "jepsen/checker"];
+const PROCESS_TESTS: &[&str] = &["tests/Cargo.toml", "tests/src", "jepsen"];
 const PACKAGES: &[&str] = &["sdk", "deploy", "tests/packages/lib.sh"];
 
 const SEEDS: u64 = 200;
@@ -165,7 +166,7 @@ fn compatibility() -> Result<Vec<Check>> {
     let upgrades = RELEASES.iter().map(|release| {
         Check::new(format!("upgrade/{release}"), 15, format!("cargo xtask upgrade {release}"))
             .on(PROCESS_TESTS)
-            .on(&["tests/tests/rolling*"])
+            .on(&["tests/tests/rolling*", "tests/tests/calls.rs", "xtask/src/upgrade.rs"])
     });
     Ok(scripts.chain(upgrades).map(|check| check.on(PRODUCT)).collect())
 }
@@ -175,8 +176,12 @@ fn injected_bugs() -> Result<Vec<Check>> {
         Check::new(format!("{group}/{name}"), 3, format!("cargo xtask planted --only {name}"))
     };
     let bugs = planted::seeded_bugs()?;
-    let mut checks: Vec<_> =
-        bugs.iter().map(|bug| planted("bug", bug).on(PRODUCT).on(SIMULATION)).collect();
+    let mut checks: Vec<_> = bugs
+        .iter()
+        .map(|bug| {
+            planted("bug", bug).on(&["xtask/src/planted/seeds.rs"]).on(PRODUCT).on(SIMULATION)
+        })
+        .collect();
     // In this order, each build reuses most of the last one.
     let mut patches: Vec<_> = patches::ALL.iter().collect();
     patches.sort_by_key(|patch| (patch.program, patch.file));
@@ -200,8 +205,12 @@ fn injected_bugs() -> Result<Vec<Check>> {
 }
 
 fn faults() -> impl Iterator<Item = Check> {
-    let runs = JEPSEN_RUNS.map(|(name, arguments)| (format!("jepsen/{name}"), 15, arguments));
-    runs.into_iter().chain([("soak".to_owned(), 75, "--soak")]).map(|(name, minutes, arguments)| {
+    let runs = JEPSEN_RUNS.map(|(name, arguments)| {
+        (format!("jepsen/{name}"), 15, format!("--may-skip none {arguments}"))
+    });
+    // The soak's proxy rules out the first two, which `jepsen/standard` has.
+    let soak = ("soak".to_owned(), 75, "--may-skip ring,lossy,upgrade --soak".to_owned());
+    runs.into_iter().chain([soak]).map(|(name, minutes, arguments)| {
         let check = Check::new(name, minutes, format!("HARNESS --latitude SHIPPED {arguments}"));
         check.on(PRODUCT).on(BUILD).on(&["jepsen"]).with(Need::Harness)
     })
@@ -221,7 +230,7 @@ fn packages() -> Result<Vec<Check>> {
         check.on(&[&format!("{script}*")]).on(others)
     });
     let arm = "cargo xtask release --check --target aarch64-unknown-linux-gnu";
-    let arm = Check::new("package/arm", 75, arm).on(&["tests/packages/arm", "xtask/src/target.rs"]);
+    let arm = Check::new("package/arm", 75, arm).on(&["tests/packages", "tests/tests/released"]);
     let all = scripts.chain([arm]);
     Ok(all.map(|check| check.on(PRODUCT).on(BUILD).on(PACKAGES).with(Need::Shipped)).collect())
 }

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo::write_if_different;
-
 pub(super) const FILE: &str = "tests/verified.txt";
 const HEADER: &str = "\
 # The last pass of each slow check: its name, the key of its inputs, the commit and the seconds.
@@ -56,13 +54,16 @@ impl Passes {
         self.by_name.retain(|name, _| exists(name));
     }
 
-    /// Writes the file at once, so that an interruption loses only the running check.
+    /// Replaces the file at once and in one step, so that an interruption or a full disk loses only this pass.
     pub(super) fn record(&mut self, name: &str, pass: Pass) -> Result<()> {
         self.by_name.insert(name.to_owned(), pass);
         let lines = self.by_name.iter().map(|(name, Pass { key, commit, took })| {
             format!("{name} {key} {commit} {}\n", took.as_secs())
         });
-        write_if_different(&self.file, &[HEADER.to_owned(), lines.collect()].concat()).map(drop)
+        let partial = self.file.with_extension("partial");
+        fs::write(&partial, [HEADER.to_owned(), lines.collect()].concat())
+            .and_then(|()| fs::rename(&partial, &self.file))
+            .with_context(|| format!("cannot write {FILE}"))
     }
 }
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context, Result};
 
 use super::checks::{BUILD, Check, PRODUCT};
-use crate::cargo::{cargo, output, root, run};
+use crate::cargo::{output, root, run};
 use crate::release::release;
 use crate::run::{build, build_quick};
 use crate::setup::{Build, setup};
@@ -100,7 +100,7 @@ impl Programs {
         })
     }
 
-    fn shipped(&self) -> PathBuf {
+    pub(super) fn shipped(&self) -> PathBuf {
         self.target.join("verify/latitude")
     }
 
@@ -123,10 +123,32 @@ impl Programs {
         // `env` understands the settings before a command. With `CI`, a test that lacks a tool fails instead of
         // skipping itself.
         let mut command = Command::new("env");
-        for (name, _) in cargo(&[]).get_envs() {
-            command.env_remove(name);
+        for (name, _) in env::vars_os() {
+            if is_withheld(&name.to_string_lossy()) {
+                command.env_remove(name);
+            }
         }
-        command.current_dir(root).env("CI", "true").env_remove("PLANT").env_remove("LATITUDE_BIN");
+        command.current_dir(root).env("CI", "true");
         run(command.args(check.command.split_whitespace().map(with_paths)).stdin(Stdio::null()))
+    }
+}
+
+/// Whether a check must not inherit this variable. One that is left from a replay could make a check test less.
+/// Cargo's description of this crate would make build scripts run again.
+fn is_withheld(name: &str) -> bool {
+    matches!(name, "PLANT" | "UPDATE_GOLDENFILES")
+        || ["LATITUDE_", "PROPTEST_", "CARGO_PKG_", "CARGO_MANIFEST_"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_inherits_the_caches_but_no_setting_of_the_tests() {
+        assert!(["LATITUDE_SIM_SEED", "LATITUDE_BIN", "PLANT"].into_iter().all(is_withheld));
+        assert!(!["ROCKSDB_LIB_DIR", "CARGO_TARGET_DIR", "PATH"].into_iter().any(is_withheld));
     }
 }

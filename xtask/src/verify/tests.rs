@@ -101,7 +101,7 @@ fn a_time_limit_skips_the_checks_that_would_exceed_it() {
     let mut repository = Repository::new();
     let (ran, error) = repository.verify("--minutes 9");
     assert_eq!(ran, "ac");
-    assert!(error.unwrap().contains("--minutes"));
+    assert!(error.unwrap().contains("`--minutes 11`"));
     // The build of the shipped program counts too.
     repository.checks[1].need = Need::Shipped;
     assert_eq!(repository.verify("--minutes 11").0, "");
@@ -134,7 +134,9 @@ fn only_selects_checks_and_whole_groups() {
     assert_eq!(select("--only soak,seeds/1").unwrap(), ["seeds/1", "soak"]);
     let error = select("--only seed").unwrap_err().to_string();
     assert!(error.ends_with("the groups are seeds, soak"), "{error}");
-    for line in ["--only", "--only soak,", "--minutes -1", "--list --minutes 1", "all"] {
+    for line in
+        ["--only", "--only soak,", "--minutes -1", "--list --minutes 1", "--build --list", "all"]
+    {
         assert!(select(line).is_err(), "{line}");
     }
 }
@@ -148,4 +150,20 @@ fn a_damaged_record_names_its_line() {
         assert!(error.starts_with("tests/verified.txt:2:"), "{error}");
     }
     Passes::load(&root()).unwrap();
+}
+
+#[test]
+fn a_failed_write_keeps_the_earlier_passes() {
+    let repository = Repository::new();
+    repository.verify("--only a");
+    repository.shell("mkdir tests/verified.partial");
+    assert!(repository.verify("").1.unwrap().contains("cannot write tests/verified.txt"));
+    assert!(repository.list().contains("\n2 of 3 checks are due"), "{}", repository.list());
+}
+
+#[test]
+fn a_second_run_in_a_checkout_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let _first = lock(dir.path()).unwrap();
+    assert!(lock(dir.path()).unwrap_err().to_string().contains("is running"));
 }
