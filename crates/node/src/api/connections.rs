@@ -11,11 +11,12 @@
 //! Operators and probes need no slot.
 
 mod activity;
+mod gather;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -31,6 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::activity::Activity;
+pub(crate) use self::gather::GatheringIo;
 use crate::api::backpressure::{ReplyBudget, Unsent};
 use crate::api::watches::Watches;
 use crate::auth::access::Remote;
@@ -43,6 +45,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const STUCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum time between two warnings about the connection limit.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
+/// A connection with this many watches gathers its small writes. With fewer, the extra turn of its task gains nothing.
+const GATHERING_WATCHES_MIN: usize = 4;
 
 /// The kind of sender, derived from the request's path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,6 +108,8 @@ struct State {
     closed: AtomicBool,
     /// Whether the client uses HTTP/1, and so is silent while it waits for a response.
     has_no_pings: AtomicBool,
+    /// The number of open watches. It changes only under the lock of [`Watches`].
+    watches: AtomicUsize,
     reader: AtomicWaker,
 }
 
@@ -123,6 +129,7 @@ impl Connection {
             progress,
             closed: AtomicBool::new(false),
             has_no_pings: AtomicBool::new(false),
+            watches: AtomicUsize::new(0),
             reader: AtomicWaker::new(),
         }))
     }
@@ -149,6 +156,15 @@ impl Connection {
     /// Keeps a silent connection open for as long as it accepts bytes. The HTTP library still closes an idle one.
     pub(super) fn expect_no_pings(&self) {
         self.0.has_no_pings.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn watches(&self) -> &AtomicUsize {
+        &self.0.watches
+    }
+
+    fn gathers_writes(&self) -> bool {
+        !self.0.has_no_pings.load(Ordering::Relaxed)
+            && self.0.watches.load(Ordering::Relaxed) >= GATHERING_WATCHES_MIN
     }
 
     /// Whether the client has sent nothing for `time`, although it has pings to answer.

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,7 +52,6 @@ struct Open {
     by_number: BTreeMap<u64, Arc<Outbox>>,
     /// The sum of the weights of all watches.
     weight: usize,
-    of_connection: Counts,
     of_user: BTreeMap<String, UserWatches>,
 }
 
@@ -97,27 +97,6 @@ impl UserWatches {
     }
 }
 
-/// The number of watches of each connection.
-#[derive(Default)]
-struct Counts(BTreeMap<u64, usize>);
-
-impl Counts {
-    fn of(&self, connection: &Connection) -> usize {
-        self.0.get(&connection.number()).copied().unwrap_or(0)
-    }
-
-    fn add(&mut self, connection: &Connection) {
-        *self.0.entry(connection.number()).or_default() += 1;
-    }
-
-    fn remove(&mut self, connection: &Connection) {
-        match self.0.get_mut(&connection.number()) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.0.remove(&connection.number())),
-        }
-    }
-}
-
 /// The unsent frame of one watch.
 struct Outbox {
     connection: Connection,
@@ -152,7 +131,7 @@ impl Watches {
         {
             of_user.check_room(user, weight)?;
         }
-        if open.of_connection.of(connection) >= CONNECTION_WATCHES_MAX {
+        if connection.watches().load(Ordering::Relaxed) >= CONNECTION_WATCHES_MAX {
             return Err(too_many(format!(
                 "the connection has reached its limit of {CONNECTION_WATCHES_MAX} watches: close some, or open \
                  another connection"
@@ -172,7 +151,7 @@ impl Watches {
         open.next += 1;
         open.by_number.insert(number, Arc::clone(&outbox));
         open.weight += weight;
-        open.of_connection.add(connection);
+        connection.watches().fetch_add(1, Ordering::Relaxed);
         if let Some(user) = &user {
             open.of_user.entry(user.clone()).or_default().add(connection, weight);
         }
@@ -263,7 +242,7 @@ impl Drop for Slot {
         let mut open = self.watches.open.lock();
         open.by_number.remove(&self.number);
         open.weight -= self.weight;
-        open.of_connection.remove(&self.outbox.connection);
+        self.outbox.connection.watches().fetch_sub(1, Ordering::Relaxed);
         if let Some(user) = &self.user
             && let Some(of_user) = open.of_user.get_mut(user)
         {

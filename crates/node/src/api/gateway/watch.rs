@@ -87,6 +87,11 @@ impl GuardedWatch {
         self.watch.use_compact_positions();
     }
 
+    /// See [`Watch::shared_batch`].
+    pub(crate) async fn shared_batch(&mut self) {
+        self.watch.shared_batch().await;
+    }
+
     /// See [`Watch::next_turn`].
     pub(crate) fn next_turn(&self) -> Option<Instant> {
         self.watch.next_turn()

@@ -21,7 +21,7 @@ use latitude_rpc::net;
 use tokio::sync::watch;
 use tonic::codegen::Service;
 
-use crate::api::connections::{Connection, GuardedIo};
+use crate::api::connections::{Connection, GatheringIo, GuardedIo};
 use crate::api::watches::CONNECTION_WATCHES_MAX;
 
 /// The concurrent calls of one connection, in addition to its watches.
@@ -56,7 +56,7 @@ pub(super) async fn serve(
 async fn serve_connection(io: GuardedIo, routes: Router, mut stop: watch::Receiver<()>) {
     let handler = TowerToHyperService::new(Handler { routes, connection: io.connection().clone() });
     let protocols = protocols();
-    let mut serving = pin!(protocols.serve_connection(TokioIo::new(io), handler));
+    let mut serving = pin!(protocols.serve_connection(TokioIo::new(GatheringIo::new(io)), handler));
     loop {
         tokio::select! {
             ended = &mut serving => {

@@ -70,7 +70,16 @@ fn a_user_a_connection_and_the_node_each_have_a_limit() {
     drop((of_ada, others));
     let open = node.watches.open.lock();
     assert!(open.by_number.is_empty() && open.of_user.is_empty());
-    assert!(open.of_connection.0.is_empty() && open.weight == 0);
+    assert_eq!(open.weight, 0);
+}
+
+#[test]
+fn a_connection_regains_the_room_of_its_closed_watches() {
+    let node = Node::new();
+    let connection = node.connection(0);
+    for _ in 0..2 {
+        assert_eq!(node.fill_on(&connection, None).len(), 1_024);
+    }
 }
 
 #[tokio::test(start_paused = true)]

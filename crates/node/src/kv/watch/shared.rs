@@ -79,6 +79,16 @@ pub(super) struct Reader {
 }
 
 impl Watch {
+    /// Waits until the shared polls have a new batch, without taking it. That takes at most a second. Returns at once if
+    /// the watch polls alone. Cancel-safe.
+    pub(crate) async fn shared_batch(&mut self) {
+        if let Some(reader) = &mut self.reader
+            && reader.recent.changed().await.is_ok()
+        {
+            reader.recent.mark_changed();
+        }
+    }
+
     /// Fills the next frame from the shared polls. Returns `false` if the watch must poll alone. Cancel-safe.
     pub(super) async fn collect_shared(&mut self) -> bool {
         if self.reader.is_none() {

@@ -138,3 +138,21 @@ async fn a_watcher_on_a_thin_link_stays_open_and_counts_again_once_it_answers() 
     let (has_room, received) = tokio::join!(has_room, read_http2(&mut client, 60 * SECOND));
     assert_eq!((has_room, received), ([false, true, true, false, false], 900_000));
 }
+
+/// The paused clock advances only when no task can run, so gathered bytes would wait for the first ping.
+#[tokio::test(start_paused = true)]
+async fn the_gathered_frames_of_many_watches_wait_for_no_timer() {
+    let connections = Arc::new(Connections::new(8, 1 << 20));
+    let watches = Arc::clone(&connections.watches);
+    let watch = move |Extension(connection): Extension<Connection>| async move {
+        let slots = [(); 8].map(|()| watches.assign_slot(&connection, None, 1).unwrap());
+        Body::from_stream(stream::unfold(slots, |slots| async {
+            sleep(SECOND).await;
+            Some((Ok::<_, Infallible>(vec![0_u8; 300]), slots))
+        }))
+    };
+    let mut client = connect(&connections, Router::new().route("/", get(watch)));
+    send_http2_request(&mut client).await;
+    assert_eq!(read_http2(&mut client, SECOND + SECOND / 2).await, 300);
+    assert_eq!(read_http2(&mut client, SECOND).await, 300);
+}
