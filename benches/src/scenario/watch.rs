@@ -27,10 +27,10 @@ use crate::report::{Column, Figures};
 use crate::run::Progress;
 
 pub(super) const HELP: &str = "\
-A client puts values of 100 bytes to ten keys at a steady rate. Each round has three cases: one watcher at the \
+On a temporary cluster, a client puts values of 100 bytes to ten keys at a steady rate. Each round has three cases: one watcher at the \
 leader's node, one at a follower's, and --watchers spread over all three nodes and 30 connections. All \
 clients share one thread, so with many watchers the latency includes their own queue. etcd's watches are bare gRPC \
-streams, so compare them with --bare, at a rate at which CORES is below half of the machine's cores.
+streams, so compare them with --bare, on a quiet machine, and at a rate at which CORES is below half of its cores.
 
   EXPECTED      puts times watchers
   RECEIVED      events that arrived, at the latest 30 s after the last put
@@ -38,10 +38,11 @@ streams, so compare them with --bare, at a rate at which CORES is below half of 
   P50, P99      time from the sending of a put to its event
   SERVER        CPU time of all nodes per event, including the puts
   CORES         cores that the nodes and the clients used together
+  CLIENT        whether the watchers use the SDK or bare streams
 
 Examples:
   latitude bench watch
-  latitude bench watch --binary latitude,/usr/bin/etcd --watchers 100 --rate 1000
+  latitude bench watch --watchers 100 --rate 1000
   latitude bench watch --binary latitude,/usr/bin/etcd --cases many --bare --rate 20";
 
 const COLUMNS: &[Column] = &[
@@ -56,6 +57,7 @@ const COLUMNS: &[Column] = &[
     ("P99 ms", "/latency_ms/p99", 2),
     ("SERVER us", "/server_cpu_us_per_operation", 0),
     ("CORES", "/busy_cores", 2),
+    ("CLIENT", "/client", 0),
 ];
 
 /// Few keys, so that a watcher that falls behind misses changes, and the counts show it.
