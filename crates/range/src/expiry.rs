@@ -87,10 +87,17 @@ impl MergeContext {
         key: &Key,
         staged: &mut Staged<'_>,
     ) -> Result<Option<ValueRow>, ApplyError> {
-        Ok(self.stored(key, staged)?.map(|row| match self.is_due_register(&row) {
-            true => self.expire(key, row, staged),
-            false => row,
-        }))
+        Ok(self.stored(key, staged)?.map(|row| self.expire_if_due(key, row, staged)))
+    }
+
+    /// Returns the row, or the tombstone of a register that is due.
+    pub(crate) fn expire_if_due(
+        &self,
+        key: &Key,
+        row: ValueRow,
+        staged: &mut Staged<'_>,
+    ) -> ValueRow {
+        if self.is_due_register(&row) { self.expire(key, row, staged) } else { row }
     }
 
     /// A Finish expires nothing: its rows must show the state at the time of the transaction.

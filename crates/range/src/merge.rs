@@ -350,9 +350,12 @@ impl MergeContext {
             || ttl_ms.is_none() && self.wins_unread(&target.row_key, write, staged);
         let found = match is_blind {
             true => None,
-            false => self.current(target.key, staged)?,
+            false => self.stored(target.key, staged)?,
         };
-        let found = match found {
+        // Another replica may not read a row that this fold beats. Its expiry would be an event only at this one.
+        let may_be_unread = ttl_ms.is_none() && self.replaces_if_it_wins(write);
+        let found = found.filter(|row| !(may_be_unread && row.version < write.time()));
+        let found = match found.map(|row| self.expire_if_due(target.key, row, staged)) {
             Some(row) if self.keeps(&row, write) => return Ok(Loaded::Kept(row)),
             found => found,
         };

@@ -15,9 +15,9 @@ use super::*;
 use crate::fuzz::{delta, entry, operation};
 use crate::row::counts;
 use crate::{
-    Attempt, Body, Delta, Entry, Expire, Extension, FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Operation,
-    Outcome, Prepare, Range, Reader, Reply, Segment, SegmentDelta, Split, Staged, Step, Sweep,
-    Transaction, TransactionWrite, Write, WriteResult,
+    Attempt, Body, Cause, Change, Delta, Entry, Expire, Extension, FEATURE_LEVEL,
+    LOSING_FOLDS_LEVEL, Operation, Outcome, Prepare, Range, Reader, Reply, Segment, SegmentDelta,
+    Split, Staged, Step, Sweep, Transaction, TransactionWrite, Write, WriteResult,
 };
 
 const FIRST: RangeId = RangeId(4);
@@ -37,6 +37,8 @@ struct Node {
     uses_bounds: bool,
     /// The number of rows that apply has decoded.
     reads: usize,
+    /// The changes of the last entry, from which watches get their events.
+    changes: Vec<Arc<Change>>,
 }
 
 impl Node {
@@ -46,7 +48,14 @@ impl Node {
         Range::create(&RangeMeta::new(FIRST, KEYSPACE, KeySpan::all(), 1024, false), &mut staged);
         engine.write(staged.into_batch()).unwrap();
         let table = Arc::new(VersionTable::with_slots(FEW_SLOTS));
-        let mut node = Self { engine, table, replicas: Vec::new(), uses_bounds, reads: 0 };
+        let mut node = Self {
+            engine,
+            table,
+            replicas: Vec::new(),
+            uses_bounds,
+            reads: 0,
+            changes: Vec::new(),
+        };
         node.open(1);
         node
     }
@@ -77,7 +86,7 @@ impl Node {
 
     fn apply(&mut self, entry: &Entry) -> Vec<Reply> {
         let (range, bounds) = &mut self.replicas[(entry.range.0 - FIRST.0) as usize];
-        let mut staged = Staged::new(&self.engine);
+        let mut staged = Staged::new(&self.engine).recording(true);
         if self.uses_bounds {
             staged = staged.with_bounds(bounds);
         }
@@ -85,6 +94,7 @@ impl Node {
         let mut applied =
             range.apply(&Entry::decode(&entry.encode()).unwrap(), &mut staged).unwrap();
         self.reads += counts::take().0;
+        self.changes = staged.take_changes().unwrap();
         applied.child.iter_mut().for_each(|child| child.stage(&mut staged));
         self.engine.write(staged.into_batch()).unwrap();
         if let Some(child) = applied.child {
@@ -147,7 +157,7 @@ impl Pair {
         Reader::new(self.meta(key).id, &self.reading.engine).unwrap().get(key).unwrap()
     }
 
-    /// Applies an entry in the range of a key, and checks that both nodes have the same bytes.
+    /// Applies an entry in the range of a key, and checks that both nodes have the same bytes and the same changes.
     fn apply(&mut self, key: &Key, body: Body) -> Vec<Reply> {
         self.now += 10;
         let entry = Entry { range: self.meta(key).id, ..entry(self.now, body) };
@@ -158,6 +168,7 @@ impl Pair {
         } else {
             assert_eq!(self.blind.apply(&entry), replies);
             assert_eq!(self.blind.rows(), self.reading.rows(), "after {entry:?}");
+            assert_eq!(self.blind.changes, self.reading.changes, "after {entry:?}");
         }
         replies
     }
@@ -360,6 +371,18 @@ fn a_late_fold_loses_to_a_row_that_the_table_has_never_seen() {
         assert_eq!(pair.fold_put(key, written - 1), 1);
         assert_eq!(pair.row(key), row);
         assert_eq!(pair.fold_put(key, pair.now), 0);
+    }
+}
+
+#[test]
+fn a_fold_that_wins_a_due_register_is_the_only_change_at_every_replica() {
+    for (birth_after_put, is_expired) in [(1, false), (-1, true)] {
+        let (mut pair, key) = (Pair::new(), &key(0));
+        pair.apply(key, Body::ReplaceDeps);
+        pair.write(key, put(0), ttl(Some(5)));
+        pair.fold_put(key, pair.now.strict_add_signed(birth_after_put));
+        let [change] = &pair.reading.changes[..] else { panic!("{:?}", pair.reading.changes) };
+        assert_eq!(change.cause == Cause::Expired, is_expired);
     }
 }
 
