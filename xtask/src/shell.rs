@@ -18,7 +18,7 @@ pub(crate) fn check() -> Result<()> {
         "-type",
         "f",
     ]);
-    find.args(["(", "-name", "*.sh", "-o", "-path", "tests/compat/c[hl]*-*", ")"]);
+    find.args(["(", "-name", "*.sh", "-o", "-name", "check-*", "-o", "-name", "cli-*", ")"]);
     // With `+`, find fails if shellcheck fails.
     run(find.args(["-exec", "shellcheck", "--external-sources", "{}", "+"]))
 }
