@@ -83,6 +83,7 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     // From 0.3.0 on, `init` has enabled it.
     let has_level_6 = has_level_5 && old != "0.2.0";
     let has_level_7 = has_level_6 && old != "0.3.0";
+    let has_level_8 = has_level_7 && old != "0.4.0";
     let check_scans = async || match has_level_7 {
         true => scans::work(&fixture).await,
         false => scans::are_not_enabled(&fixture).await,
@@ -115,7 +116,7 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     }
     ensure!(admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
     match has_level_6 {
-        true => features::level_6_works(&fixture, has_level_7).await?,
+        true => features::level_6_works(&fixture, has_level_7, has_level_8).await?,
         false => features::wait_for_level_6(&fixture).await?,
     }
     check_scans().await.context("before the upgrade is finished")?;

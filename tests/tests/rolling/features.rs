@@ -107,7 +107,11 @@ pub(super) async fn wait_for_level_6(fixture: &Fixture) -> Result<()> {
 }
 
 /// Checks that the operations of level 6 do not wait for a later level.
-pub(super) async fn level_6_works(fixture: &Fixture, has_level_7: bool) -> Result<()> {
+pub(super) async fn level_6_works(
+    fixture: &Fixture,
+    has_level_7: bool,
+    has_level_8: bool,
+) -> Result<()> {
     let client = fixture.client("eu");
     let keys = client.keyspace("default");
     client.commit(Commit::new().on(&keys, Transaction::new().put("a", "1").put("z", "1"))).await?;
@@ -118,7 +122,13 @@ pub(super) async fn level_6_works(fixture: &Fixture, has_level_7: bool) -> Resul
     }
     let handle = &keys;
     let read = client.read(|view| async move { view.get(handle, "a").await });
-    ensure_not_enabled("a read at a moment", Box::pin(read).await)?;
+    match has_level_8 {
+        true => ensure!(
+            Box::pin(read).await?.is_some_and(|value| value == "1"),
+            "a read at a moment is wrong"
+        ),
+        false => ensure_not_enabled("a read at a moment", Box::pin(read).await)?,
+    }
     keys.touch("a", TTL).await?;
     Ok(())
 }
