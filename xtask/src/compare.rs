@@ -15,7 +15,7 @@ use std::{env, fs};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{output, root};
-use crate::pgo;
+use crate::release::pgo;
 use crate::rows::{CPU, RATE, Rows, Spread};
 use crate::run::build_with;
 
@@ -287,11 +287,11 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Builds with profile-guided optimization if `llvm-profdata` is installed, and without it otherwise.
+/// Builds with profile-guided optimization if `llvm-profdata` is available, and without it otherwise.
 fn fastest() -> Result<PathBuf> {
-    let Err(missing) = pgo::profdata() else { return pgo::build() };
+    let Err(missing) = pgo::profdata() else { return pgo::build("unknown") };
     println!(
-        "{missing}. This build has no profile-guided optimization, so it may miss the floors for Redis."
+        "{missing:#}. This build has no profile-guided optimization, so it may miss the floors."
     );
     Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }

@@ -23,7 +23,6 @@ mod fuzz;
 mod graph;
 mod npm;
 mod packages;
-mod pgo;
 mod planted;
 mod programs;
 mod progress;
@@ -76,8 +75,9 @@ cargo xtask <verb>
   demo [args]   Build the database, and run `latitude demo`. `demo --help` lists its arguments.
                 Uses the quick build, which the tests share, or the optimized one with `--release`.
   bench [args]  Build the database in release mode, and run `latitude bench` with the arguments.
-  pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
-                profile-guided optimization. Needs `rustup component add llvm-tools`.
+  pgo           Build the program as `release` does, into target/pgo/latitude, without packages: with
+                the profile `production` and profile-guided optimization. Downloads llvm-profdata
+                with micromamba or conda, unless `rustup component add llvm-tools` has installed it.
   compare       Run the same workloads on Latitude and on etcd and Redis, if installed, and print
                 the ratios: puts, gets and YCSB A to F, with 1 and with 64 ranges, then watches
                 and locks. `--only NAMES` selects some, as in `--only watch,locks`. `--check` fails
@@ -110,9 +110,9 @@ cargo xtask <verb>
                 `upgrade COMMIT...` selects releases. Each is built once from the git history into
                 ~/.cache/latitude/released, which takes about ten minutes.
 
-  release       Build the program once, and write an archive, a .deb, a wheel, the files of an image
-                and SHA256SUMS into target/dist. Refuses uncommitted changes. `--profile NAME`
-                replaces the profile `production`; `--program PATH` packages that program instead
+  release       Build the program like `pgo`, and write an archive, a .deb, a wheel, the files of an
+                image and SHA256SUMS into target/dist. Refuses uncommitted changes. `--profile NAME`
+                builds once, without training; `--program PATH` packages that program instead
                 of building one. `--check` then runs the scripts in tests/packages, some of which
                 need root. `--only NAMES` selects some, as in `--only deb,wheel`.
                 `--target aarch64-unknown-linux-gnu` builds for ARM Linux on x86-64, writes
@@ -169,7 +169,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "docs" => docs::docs(&args),
         "demo" => run::demo(&args),
         "bench" => run::bench(&args),
-        "pgo" => pgo::build().map(drop),
+        "pgo" => release::pgo::build("unknown").map(drop),
         "compare" => compare::compare(&args),
         "figures" => figures::figures(&args),
         "jepsen" => run::jepsen(&args),

@@ -1,4 +1,4 @@
-//! `cargo xtask release`, which builds the program once and packages it.
+//! `cargo xtask release`, which builds the program and packages it.
 //!
 //! ```text
 //!   build ─▶ strip ─▶ check libraries ─▶ deploy/packages/*.sh       archive, .deb, wheel ─▶ SHA256SUMS
@@ -8,6 +8,7 @@
 mod check;
 mod libraries;
 mod notices;
+pub(crate) mod pgo;
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -22,6 +23,8 @@ use crate::target::Target;
 use crate::{docs, packages};
 
 const PACKAGE: &str = "latitude-server";
+/// The cargo profile of the shipped program.
+const PROFILE: &str = "production";
 
 /// The pathspecs of all files but those in which checks record their results.
 pub(crate) const SOURCES: &[&str] = &[".", ":!tests/verified.txt", ":!xtask/planted-seeds.txt"];
@@ -79,10 +82,15 @@ pub(crate) fn release(args: &[String]) -> Result<()> {
     target.ensure_tools()?;
     let metadata = Metadata::load()?;
     let build_dir = target.dir(&metadata.target_dir()?);
-    let profile = options.profile.as_deref().unwrap_or("production");
-    let program = match options.program {
-        Some(program) => program,
-        None => build(target, &build_dir, profile, &commit)?,
+    let program = match (options.program, options.profile.as_deref()) {
+        (Some(program), _) => program,
+        // The training runs the program, which a cross build cannot.
+        (None, None) if target == Target::Host => pgo::build(&commit)?,
+        (None, profile) => {
+            let profile = profile.unwrap_or(PROFILE);
+            run(&mut build_command(target, &build_dir, profile, &commit)?)?;
+            build_dir.join(if profile == "dev" { "debug" } else { profile }).join("latitude")
+        }
     };
     let dist = build_dir.join("dist");
     package(&program, target, metadata.version_of(PACKAGE)?, &dist)?;
@@ -108,8 +116,8 @@ pub(crate) fn clean_commit(checkout: &Path) -> Result<String> {
     Ok(git(&["rev-parse", "--short=12", "HEAD"])?.trim().to_owned())
 }
 
-/// Builds the program, and returns its path.
-fn build(target: Target, build_dir: &Path, profile: &str, commit: &str) -> Result<PathBuf> {
+/// Prepares the machine, and returns the command that builds the program.
+fn build_command(target: Target, build_dir: &Path, profile: &str, commit: &str) -> Result<Command> {
     // `cargo rustc` passes the linker's flags to the last crate only.
     let mut build = cargo(&["rustc", "--locked", "--profile", profile, "-p", PACKAGE]);
     if target == Target::Host {
@@ -123,8 +131,8 @@ fn build(target: Target, build_dir: &Path, profile: &str, commit: &str) -> Resul
     build.args(["--bin", "latitude", "--"]).args(libraries::link_flags(target, build_dir)?);
     // The flags in `.cargo/config.toml` are for simulations. `cargo install` builds without them too.
     build.env("CARGO_ENCODED_RUSTFLAGS", "");
-    run(build.env("LATITUDE_COMMIT", commit))?;
-    Ok(build_dir.join(if profile == "dev" { "debug" } else { profile }).join("latitude"))
+    build.env("LATITUDE_COMMIT", commit);
+    Ok(build)
 }
 
 /// Replaces `dist` with the packages of `program`.

@@ -16,7 +16,7 @@ use crate::run::{build, build_quick};
 use crate::setup::{Build, setup};
 
 /// On two cores, with empty caches.
-const SHIPPED_BUILD: Duration = Duration::from_mins(35);
+const SHIPPED_BUILD: Duration = Duration::from_mins(90);
 const HARNESS_BUILD: Duration = Duration::from_mins(20);
 
 /// The build that a check needs, from the cheapest to the dearest.

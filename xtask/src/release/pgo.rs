@@ -1,4 +1,4 @@
-//! Builds the database with profile-guided optimization.
+//! Builds the shipped program with profile-guided optimization.
 //!
 //! ```text
 //!   instrumented build ─▶ latitude bench ─▶ llvm-profdata merge ─▶ optimized build ─▶ target/pgo/latitude
@@ -8,11 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
-use serde_json::json;
+use anyhow::{Context, Result, ensure};
 
-use crate::cargo::{Metadata, cargo, output, run};
-use crate::setup::{Build, setup};
+use super::{PROFILE, build_command};
+use crate::cargo::{Metadata, output, run};
+use crate::target::Target;
+use crate::{conda, setup};
 
 /// The training workloads. Code that none of them runs is optimized for size.
 const TRAINING: [&str; 3] = [
@@ -22,17 +23,16 @@ const TRAINING: [&str; 3] = [
      --value-size 100 --with-tls",
 ];
 
-/// Builds the program, and returns its path.
-pub(crate) fn build() -> Result<PathBuf> {
+/// Builds the program, and returns its path. `latitude version` prints `commit`.
+pub(crate) fn build(commit: &str) -> Result<PathBuf> {
     let profdata = profdata()?;
-    setup(Build::Optimized)?;
     let target = Metadata::load()?.target_dir()?;
     let dir = target.join("pgo");
     let (raw, merged, program) =
         (dir.join("raw"), dir.join("latitude.profdata"), dir.join("latitude"));
 
     println!("1 of 3: the instrumented build");
-    let instrumented = compile(&target, "generate", &raw)?;
+    let instrumented = compile(&target, "generate", &raw, commit)?;
 
     println!("2 of 3: training");
     if raw.exists() {
@@ -48,40 +48,49 @@ pub(crate) fn build() -> Result<PathBuf> {
     run(Command::new(profdata).arg("merge").arg("-o").args([&merged, &raw]))?;
 
     println!("3 of 3: the optimized build");
-    fs::copy(compile(&target, "use", &merged)?, &program)
+    fs::copy(compile(&target, "use", &merged, commit)?, &program)
         .with_context(|| format!("cannot write {}", program.display()))?;
     println!("built {}", program.display());
     Ok(program)
 }
 
-fn compile(target: &Path, phase: &str, profile: &Path) -> Result<PathBuf> {
-    // Unlike RUSTFLAGS, this setting adds to the flags of the workspace. `--target` keeps the flags away from
-    // build scripts.
-    let flags = format!(
-        "target.'cfg(all())'.rustflags={}",
-        json!([format!("-Cprofile-{phase}={}", profile.display())])
-    );
-    let host = rustc(&["--print", "host-tuple"])?;
-    let mut build =
-        cargo(&["build", "--profile", "production", "-p", "latitude-server", "--bin", "latitude"]);
-    run(build.args(["--target", &host, "--config", &flags]))?;
-    Ok(target.join(host).join("production/latitude"))
+fn compile(target: &Path, phase: &str, profile: &Path, commit: &str) -> Result<PathBuf> {
+    let (host, mut build) =
+        (Target::Host.triple()?, build_command(Target::Host, target, PROFILE, commit)?);
+    // An explicit target keeps the flag away from build scripts.
+    build.env("CARGO_BUILD_TARGET", &host);
+    run(build.env("CARGO_ENCODED_RUSTFLAGS", format!("-Cprofile-{phase}={}", profile.display())))?;
+    Ok(target.join(host).join(PROFILE).join("latitude"))
 }
 
-/// Finds an `llvm-profdata` with the same LLVM version as rustc. Other versions cannot read the profiles.
+/// Finds an `llvm-profdata` with the same LLVM version as rustc, or downloads it. Other versions cannot read the profiles.
 pub(crate) fn profdata() -> Result<PathBuf> {
     let version = llvm_major(&rustc(&["-vV"])?).context("`rustc -vV` printed no LLVM version")?;
     let from_rustup =
         Path::new(&rustc(&["--print", "target-libdir"])?).with_file_name("bin/llvm-profdata");
+    let prefix = setup::cache_dir()?.join(format!("llvm-{version}"));
+    let from_conda = prefix.join("bin/llvm-profdata");
     let has_version = |program: &PathBuf| {
         let printed = Command::new(program).args(["merge", "--version"]).output();
         printed.is_ok_and(|printed| {
             llvm_major(&String::from_utf8_lossy(&printed.stdout)) == Some(version)
         })
     };
-    [from_rustup, format!("llvm-profdata-{version}").into(), "llvm-profdata".into()].into_iter().find(has_version).with_context(|| {
-        format!("llvm-profdata of LLVM {version} is missing: run `rustup component add llvm-tools`, or put it on PATH")
-    })
+    let on_path = [format!("llvm-profdata-{version}").into(), "llvm-profdata".into()];
+    let mut candidates = [from_rustup, from_conda.clone()].into_iter().chain(on_path);
+    if let Some(program) = candidates.find(has_version) {
+        return Ok(program);
+    }
+    let missing = || {
+        format!(
+            "llvm-profdata of LLVM {version} is missing: run `rustup component add llvm-tools`, or put it on PATH"
+        )
+    };
+    super::remove_dir(&prefix)?;
+    conda::create("llvm-profdata", &prefix, &[&format!("llvm-tools={version}")])
+        .with_context(missing)?;
+    ensure!(has_version(&from_conda), missing());
+    Ok(from_conda)
 }
 
 fn rustc(args: &[&str]) -> Result<String> {
