@@ -1,7 +1,7 @@
 //! Sends the small frames of many watches on one HTTP/2 connection with one write.
 //!
-//! The HTTP/2 library writes and flushes each frame of 256 bytes or more by itself. With many watches, those system
-//! calls cost more than the rest of an event, for the node and for the client.
+//! The HTTP/2 library makes a separate write and flush for each frame of 256 bytes or more. Without this buffer, an
+//! event would cost one system call and one TCP segment for each watch.
 //!
 //! ```text
 //!   turn 1   write ─▶ buffer, and wake this task    the other watches run, and add their frames
