@@ -253,7 +253,13 @@ async fn a_node_in_no_cluster_lives_and_is_not_ready(node: &Single) -> Result<()
     let (status, body) =
         eventually("it listens", async || http(node.address(), "/healthz").await).await?;
     ensure!(status == 200, "{status}, {body}");
-    let (status, body) = http(node.address(), "/readyz").await?;
+    // A node listens before it has opened its store and tried its join list.
+    let (status, body) = eventually("it has looked for a cluster", async || {
+        let (status, body) = http(node.address(), "/readyz").await?;
+        ensure!(!body.contains("the node is starting"), "{status}, {body}");
+        Ok((status, body))
+    })
+    .await?;
     ensure!(status == 503 && body.contains("belongs to no cluster"), "{status}, {body}");
     let health = health(&Raw::to(node.address())?, "").await;
     ensure!(health == Ok(ServingStatus::NotServing), "{health:?}");
