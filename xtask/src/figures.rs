@@ -6,7 +6,8 @@
 //!                                                        └─▶ floors ─▶ benches/floors.toml
 //! ```
 //!
-//! A part that has a file is not measured again, so an interrupted run resumes.
+//! A part that has a file is not measured again, so an interrupted run resumes. After a fix, `--only` repeats the
+//! parts that it can affect, and the page names the commit of each part.
 
 mod chart;
 mod floors;
@@ -71,7 +72,8 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
         None => build(&["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"),
     };
     let conditions = conditions(&latitude, &args.etcd)?;
-    claim(&args.dir, &(digest(&latitude)? + &conditions))?;
+    let commit = commit(&latitude)?;
+    claim(&args.dir, &(digest(&latitude)? + &conditions), !args.only.is_empty())?;
 
     let mut outcomes = Vec::new();
     for (name, template) in PARTS {
@@ -80,7 +82,7 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
         if is_due {
             let line = args.expand(template);
             println!("{name}: latitude bench {line}");
-            outcomes.push(measure(&latitude, &args.etcd, &line, &file).context(name));
+            outcomes.push(measure(&latitude, &commit, &args.etcd, &line, &file).context(name));
         }
     }
 
@@ -191,18 +193,24 @@ fn conditions(latitude: &Path, etcd: &Path) -> Result<String> {
     Ok(format!("`{latitude}` and {etcd} ran on one machine with {cores} cores.\n"))
 }
 
+fn commit(latitude: &Path) -> Result<String> {
+    let printed = output(Command::new(latitude).arg("version"))?;
+    let commit = printed.lines().find_map(|line| line.strip_prefix("commit"));
+    Ok(commit.unwrap_or_default().trim().chars().take(8).collect())
+}
+
 fn digest(program: &Path) -> Result<String> {
     let file =
         fs::File::open(program).with_context(|| format!("cannot read {}", program.display()))?;
     output(Command::new("sha256sum").stdin(file))
 }
 
-/// Ties `dir` to one build, so that a resumed run cannot mix the figures of two.
-fn claim(dir: &Path, build: &str) -> Result<()> {
+/// Ties `dir` to one build, so that a resumed run cannot mix the figures of two by accident.
+fn claim(dir: &Path, build: &str, may_mix: bool) -> Result<()> {
     let file = dir.join("build.txt");
     ensure!(
-        fs::read_to_string(&file).ok().is_none_or(|earlier| earlier == build),
-        "{} has the figures of another build: remove it, or pass another --dir",
+        may_mix || fs::read_to_string(&file).ok().is_none_or(|earlier| earlier == build),
+        "{} has the figures of another build: remove it, pass another --dir, or name the parts to repeat with --only",
         dir.display()
     );
     let written = fs::create_dir_all(dir).and_then(|()| fs::write(&file, build));
@@ -211,7 +219,7 @@ fn claim(dir: &Path, build: &str) -> Result<()> {
 
 /// Writes the command and its output to `file`. After a failure they stay beside it, in `PART.failed`.
 #[expect(clippy::disallowed_methods, reason = "reports the duration of a part")]
-fn measure(latitude: &Path, etcd: &Path, line: &str, file: &Path) -> Result<()> {
+fn measure(latitude: &Path, commit: &str, etcd: &Path, line: &str, file: &Path) -> Result<()> {
     let with_paths = |word: &str| match word {
         PROGRAMS => format!("{},{}", latitude.display(), etcd.display()),
         ETCD => etcd.display().to_string(),
@@ -221,8 +229,9 @@ fn measure(latitude: &Path, etcd: &Path, line: &str, file: &Path) -> Result<()> 
     bench.arg("bench").args(line.split(' ').map(with_paths));
     let started = Instant::now();
     let ran = bench.args(["--output", "json"]).stderr(Stdio::inherit()).output()?;
+    let seconds = started.elapsed().as_secs();
     let header =
-        json!({ "kind": "command", "arguments": line, "seconds": started.elapsed().as_secs() });
+        json!({ "kind": "command", "arguments": line, "seconds": seconds, "commit": commit });
     let failed = file.with_extension("failed");
     fs::write(&failed, format!("{header}\n{}", String::from_utf8_lossy(&ran.stdout)))?;
     ensure!(
@@ -270,11 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_resumes_only_with_the_same_build() {
+    fn another_build_must_name_the_parts_that_it_repeats() {
         let dir = tempfile::tempdir().unwrap();
-        claim(dir.path(), "old").unwrap();
-        claim(dir.path(), "new").unwrap_err();
-        claim(dir.path(), "old").unwrap();
+        claim(dir.path(), "old", false).unwrap();
+        claim(dir.path(), "new", false).unwrap_err();
+        claim(dir.path(), "old", false).unwrap();
+        claim(dir.path(), "new", true).unwrap();
+        claim(dir.path(), "old", false).unwrap_err();
     }
 
     #[test]

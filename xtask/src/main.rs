@@ -87,7 +87,8 @@ cargo xtask <verb>
   figures       Measure a release build beside etcd, and write the tables and the chart of
                 docs/performance.md, and benches/floors.toml. Keeps the output of each part in
                 `--dir DIR` (target/figures), and measures only the missing parts, or those of
-                `--only NAMES`. `--latitude PATH` and `--etcd PATH` name the programs.
+                `--only NAMES`, which may use a newer build than the others. `--latitude PATH` and
+                `--etcd PATH` name the programs.
                 `--rounds N` (3), `--seconds N` (2) and `--rows N` (1000000) set the size.
 
   jepsen [args] Build the database and the fault harness in release mode, and run the harness.

@@ -320,11 +320,11 @@ fn commands(rows: &Rows) -> Result<String> {
     let line = |row: &Value| {
         format!(
             "{} | `latitude bench {}`",
-            cells(row, &["/part", "/seconds"]),
+            cells(row, &["/part", "/commit", "/seconds"]),
             cell(row, "/arguments")
         )
     };
-    Ok(table("part | seconds | command", commands.iter().map(line)))
+    Ok(table("part | commit | seconds | command", commands.iter().map(line)))
 }
 
 fn table(header: &str, lines: impl IntoIterator<Item = String>) -> String {
