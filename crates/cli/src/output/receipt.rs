@@ -134,8 +134,9 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
         Some(staleness) => format!("at most {} ms old", staleness.as_millis()),
         None => "staleness unknown".to_string(),
     };
-    let flag = if receipt.not_closed { ", not closed" } else { "" };
-    format!("{level} from {} ({}), {how}{flag}", receipt.node, receipt.region)
+    let not_closed = if receipt.not_closed { ", not closed" } else { "" };
+    let superseded = if receipt.superseded { ", superseded" } else { "" };
+    format!("{level} from {} ({}), {how}{not_closed}{superseded}", receipt.node, receipt.region)
 }
 
 /// The fields of a receipt: JSON key, text value and JSON value.
@@ -194,7 +195,7 @@ fn receipt_fields<T>(
             add("durable_on", nodes.join(", "), json!(receipt.durable_on));
         }
         if receipt.superseded {
-            let text = "yes: a write with a later timestamp already exists";
+            let text = "yes: a write with a later timestamp already exists, and remains in effect";
             add("superseded", text.to_string(), json!(true));
         }
         for of in &receipt.unfolded {
@@ -335,6 +336,13 @@ latency         90.500 ms"
         let long = line(Level::Strict, Some(Duration::from_millis(61_001)));
         assert_eq!(long, "strict from n2 (eu), at most 62 s old");
         assert!(line(Level::Strict, None).ends_with("staleness unknown"));
+    }
+
+    #[test]
+    fn a_short_receipt_shows_that_a_remove_has_left_an_element() {
+        let mut answer = answer();
+        answer.receipt.as_mut().unwrap().superseded = true;
+        assert_eq!(receipt_line(&answer), "strict from n2 (eu), on disk at n1, n2, superseded");
     }
 
     #[test]
