@@ -37,6 +37,8 @@ const BALANCE: i64 = 20;
 const TOTAL: i64 = BALANCE * KEYS.len() as i64;
 /// The longest time for which a key may stay locked while its ranges have quorums.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
+/// The longest time for which a move may still count a restarted node as unreachable.
+const RETURN_MAX: Duration = Duration::from_secs(2);
 
 /// The state that the clients of a run share.
 struct Run<'a> {
@@ -139,11 +141,7 @@ impl<'a> Run<'a> {
             script.split(split).await.context("split")?;
         }
 
-        let key = KEYS[self.below(KEYS.len())];
-        let nodes = script.nodes_of(key).await?;
-        let spare = (1..=NODES).find(|node| !nodes.contains(node)).context("no spare node")?;
-        self.until_locked(key).await?;
-        script.place(key, [spare, nodes[1], nodes[2]]).await.context("move")?;
+        self.move_while_locked(KEYS[self.below(KEYS.len())]).await.context("move")?;
 
         let first = self.crash_at(BothVotes, false).await?;
         let second = first % NODES + 1;
@@ -153,6 +151,23 @@ impl<'a> Run<'a> {
         self.unlocked_in_time("the return of the quorums").await?;
         sleep(SECOND).await;
         Ok(())
+    }
+
+    async fn move_while_locked(&self, key: &'static str) -> Result<()> {
+        let nodes = self.script.nodes_of(key).await?;
+        let spare = (1..=NODES).find(|node| !nodes.contains(node)).context("no spare node")?;
+        let deadline = self.script.host.now() + RETURN_MAX;
+        loop {
+            self.until_locked(key).await?;
+            match self.script.place(key, [spare, nodes[1], nodes[2]]).await {
+                // A restarted node waits for its clock, and its peers pause before they reconnect.
+                Err(error) if error.to_string().contains("is unreachable") => {
+                    ensure!(self.script.host.now() < deadline, error);
+                    sleep(SECOND / 10).await;
+                }
+                moved => return moved,
+            }
+        }
     }
 
     async fn until_locked(&self, key: &'static str) -> Result<()> {
