@@ -31,6 +31,11 @@ pub(super) const BUILD: &[&str] =
     &["xtask/src/release*", "xtask/src/archive.rs", "xtask/src/unity.rs", "xtask/src/target.rs"];
 const SIMULATION: &[&str] =
     &["jepsen/checker", "tests/sim/Cargo.toml", "tests/sim/src", "tests/sim/runner"];
+const SIMULATION_HELPERS: &[&str] = &[
+    "tests/sim/tests/common",
+    "tests/sim/tests/directed/script.rs",
+    "tests/sim/tests/local/helpers*",
+];
 const PROCESS_TESTS: &[&str] = &["tests/Cargo.toml", "tests/src", "jepsen"];
 const PACKAGES: &[&str] = &["sdk", "deploy", "tests/packages/lib.sh"];
 
@@ -136,11 +141,15 @@ fn seeds() -> impl Iterator<Item = Check> {
 
 fn searches() -> impl Iterator<Item = Check> {
     let repeated = SEARCHES.map(|(name, setting, modules)| {
-        Check::new(format!("search/{name}"), 10, format!("{setting} cargo xtask test {modules}"))
+        let command = format!("{setting} cargo xtask test {modules}");
+        let check = Check::new(format!("search/{name}"), 10, command).on(SIMULATION_HELPERS);
+        modules.split(' ').fold(check, |check, module| {
+            check.on(&[&format!("tests/sim/tests/{}*", module.replace("::", "/"))])
+        })
     });
-    let ignored = Check::new("search/ignored", 5, "cargo test --workspace --test sim -- --ignored");
-    let simulated =
-        repeated.into_iter().chain([ignored]).map(|check| check.on(SIMULATION).on(&["tests/sim"]));
+    let ignored = Check::new("search/ignored", 5, "cargo test --workspace --test sim -- --ignored")
+        .on(&["tests/sim"]);
+    let simulated = repeated.into_iter().chain([ignored]).map(|check| check.on(SIMULATION));
     let real = [
         Check::new(
             "search/races",
