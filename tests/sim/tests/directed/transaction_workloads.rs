@@ -37,8 +37,8 @@ const BALANCE: i64 = 20;
 const TOTAL: i64 = BALANCE * KEYS.len() as i64;
 /// The longest time for which a key may stay locked while its ranges have quorums.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
-/// The longest time for which a move may still count a restarted node as unreachable.
-const RETURN_MAX: Duration = Duration::from_secs(2);
+/// A restarted node can count as unreachable for this long: 3 s for its clock, and 1 s until a peer reconnects.
+const RETURN_MAX: Duration = Duration::from_secs(4);
 
 /// The state that the clients of a run share.
 struct Run<'a> {
@@ -160,7 +160,7 @@ impl<'a> Run<'a> {
         loop {
             self.until_locked(key).await?;
             match self.script.place(key, [spare, nodes[1], nodes[2]]).await {
-                // A restarted node waits for its clock, and its peers pause before they reconnect.
+                // The spare node may have restarted just before.
                 Err(error) if error.to_string().contains("is unreachable") => {
                     ensure!(self.script.host.now() < deadline, error);
                     sleep(SECOND / 10).await;
