@@ -55,6 +55,14 @@ const SEARCHES: [(&str, &str, &str); 5] = [
     ("splits", "LATITUDE_SPLIT_SEEDS=2..12", "directed::splits"),
 ];
 
+/// The scripts in `tests/packages` that test no package: a name, the expected minutes, and a further input.
+const SOURCE_TESTS: [(&str, u64, &str); 4] = [
+    ("workflows", 1, ".github"),
+    ("interfaces", 15, "xtask/src/upgrade.rs"),
+    ("sdks", 20, "xtask/src/upgrade.rs"),
+    ("git", 30, "Cargo.lock"),
+];
+
 #[derive(Debug)]
 pub(super) struct Check {
     /// `GROUP/MEMBER`, or only `GROUP`.
@@ -127,6 +135,8 @@ pub(super) fn all() -> Result<Vec<Check>> {
     checks.extend(compatibility()?);
     checks.extend(injected_bugs()?);
     checks.extend(faults());
+    checks.extend(sources());
+    checks.push(soak());
     checks.extend(packages()?);
     Ok(checks)
 }
@@ -213,30 +223,39 @@ fn injected_bugs() -> Result<Vec<Check>> {
     Ok(checks)
 }
 
-fn faults() -> impl Iterator<Item = Check> {
-    let runs = JEPSEN_RUNS.map(|(name, arguments)| {
-        (format!("jepsen/{name}"), 15, format!("--may-skip none {arguments}"))
-    });
-    // The soak's proxy rules out the first two, which `jepsen/standard` has.
-    let soak = ("soak".to_owned(), 75, "--may-skip ring,lossy,upgrade --soak".to_owned());
-    runs.into_iter().chain([soak]).map(|(name, minutes, arguments)| {
-        let check = Check::new(name, minutes, format!("HARNESS --latitude SHIPPED {arguments}"));
-        check.on(PRODUCT).on(BUILD).on(&["jepsen"]).with(Need::Harness)
+fn faults() -> [Check; 5] {
+    JEPSEN_RUNS.map(|(name, arguments)| {
+        let command = format!("QUICK_HARNESS --latitude QUICK --may-skip none {arguments}");
+        Check::new(format!("jepsen/{name}"), 15, command)
+            .on(PRODUCT)
+            .on(&["jepsen"])
+            .with(Need::Quick)
     })
 }
 
-fn packages() -> Result<Vec<Check>> {
-    let scripts = release::test_names()?.into_iter().map(|name| {
+fn sources() -> [Check; 4] {
+    SOURCE_TESTS.map(|(name, minutes, input)| {
         let script = format!("tests/packages/{name}");
-        // These two compile a tree of their own.
-        let minutes = if matches!(name.as_str(), "git" | "sdks") { 40 } else { 5 };
-        let others: &[&str] = match name.as_str() {
-            "workflows" => &[".github"],
-            "interfaces" | "sdks" => &["xtask/src/upgrade.rs"],
-            _ => &["tests/packages/containers.sh"],
-        };
-        let check = Check::new(format!("package/{name}"), minutes, format!("{script}.sh DIST"));
-        check.on(&[&format!("{script}*")]).on(others)
+        Check::new(format!("source/{name}"), minutes, format!("{script}.sh QUICK_DIR"))
+            .on(PRODUCT)
+            .on(&[&format!("{script}*"), "tests/packages/lib.sh", "sdk", input])
+            .with(Need::Quick)
+    })
+}
+
+fn soak() -> Check {
+    // Its proxy rules out the first two faults, which `jepsen/standard` has.
+    let command = "HARNESS --latitude SHIPPED --may-skip ring,lossy,upgrade --soak";
+    Check::new("soak", 75, command).on(PRODUCT).on(BUILD).on(&["jepsen"]).with(Need::Harness)
+}
+
+fn packages() -> Result<Vec<Check>> {
+    let mut names = release::test_names()?;
+    names.retain(|name| SOURCE_TESTS.iter().all(|(source, ..)| source != name));
+    let scripts = names.into_iter().map(|name| {
+        let script = format!("tests/packages/{name}");
+        Check::new(format!("package/{name}"), 5, format!("{script}.sh DIST"))
+            .on(&[&format!("{script}*"), "tests/packages/containers.sh"])
     });
     let arm = "cargo xtask release --check --target aarch64-unknown-linux-gnu";
     let arm = Check::new("package/arm", 75, arm).on(&["tests/packages", "tests/tests/released"]);
@@ -293,6 +312,7 @@ mod tests {
         {
             assert!(names.contains(name), "{name}");
         }
+        assert!(names.contains("source/sdks") && !names.contains("package/sdks"));
         assert!(checks.is_sorted_by_key(|check| check.need >= Need::Shipped));
     }
 

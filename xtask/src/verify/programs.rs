@@ -24,7 +24,7 @@ const HARNESS_BUILD: Duration = Duration::from_mins(20);
 pub(super) enum Need {
     /// The check's command builds its own programs.
     Nothing,
-    /// The quick build, as `QUICK`.
+    /// The quick builds of the program and the fault harness, as `QUICK` and `QUICK_HARNESS` in `QUICK_DIR`.
     Quick,
     /// The packages in `DIST`, and their program `SHIPPED`.
     Shipped,
@@ -58,7 +58,8 @@ impl Programs {
             Need::Nothing => {}
             Need::Quick => {
                 setup(Build::Quick)?;
-                build_quick(&["--bin", "latitude"])?;
+                // The nodes of the harness load the library `latitude-preload`.
+                build_quick(&["--bin", "latitude", "--bin", "latitude-jepsen", "--lib"])?;
             }
             Need::Shipped => self.package()?,
             Need::Harness => {
@@ -112,6 +113,8 @@ impl Programs {
         let with_paths = |word: &str| -> OsString {
             match word {
                 "QUICK" => self.target.join("debug/latitude").into(),
+                "QUICK_HARNESS" => self.target.join("debug/latitude-jepsen").into(),
+                "QUICK_DIR" => self.target.join("debug").into(),
                 "DIST" => self.target.join("dist").into(),
                 "SHIPPED" => self.shipped().into(),
                 "HARNESS" => self.harness().into(),
