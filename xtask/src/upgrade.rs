@@ -13,6 +13,15 @@ use crate::setup::{Build, cache_dir, setup};
 #[rustfmt::skip] // tests/packages/lib.sh reads this line.
 pub(crate) const RELEASES: &[&str] = &["8ae9baaf", "2ac5bc2b", "9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
 
+/// With the same settings and target directory, the releases reuse each other's compiled dependencies.
+const SHARED_PROFILE: [&str; 5] = [
+    "profile.dev.debug=false",
+    "profile.dev.lto='off'",
+    "profile.dev.codegen-units=16",
+    "profile.dev.package.'*'.codegen-units=1",
+    "profile.dev.package.tokio.opt-level=3",
+];
+
 /// Builds the named releases if necessary, or all of them, and runs the test that upgrades from each.
 pub(crate) fn upgrade(names: &[String]) -> Result<()> {
     let releases = select(names)?;
@@ -56,11 +65,11 @@ fn released(release: &str) -> Result<PathBuf> {
     // The release links this machine's RocksDB archive too.
     let rocksdb = ".cargo/rocksdb.toml";
     fs::copy(cargo::root().join(rocksdb), source.join(rocksdb)).context(rocksdb)?;
-    let built = dir.join("target");
+    let built = dir.with_file_name("target");
     let mut build = cargo(&["build", "-p", "latitude-server", "--bin", "latitude", "--target-dir"]);
-    run(build.arg(&built).current_dir(&source))?;
+    build.arg(&built).args(SHARED_PROFILE.iter().flat_map(|setting| ["--config", setting]));
+    run(build.current_dir(&source))?;
     fs::rename(built.join("debug/latitude"), &program)?;
-    fs::remove_dir_all(&built)?;
     fs::remove_dir_all(&source)?;
     fs::remove_file(&archive)?;
     Ok(program)
