@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{Directory, REGIONS_LEVEL, RangeRecord};
+use latitude_directory::{Directory, REGIONS_LEVEL, RangeRecord, SPLIT_LEVEL};
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_rpc::pb::v1;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
@@ -168,10 +168,17 @@ async fn collect(
                 // A change of the path fails the calls in flight, although the node runs.
                 Err(_) => ask().await.ok()?.ok()?,
             }
-        } else if request.replicas {
-            report::from_load(&timeout(within, peers.load(node, WITHOUT_KEYS)).await.ok()?.ok()?)
-        } else {
+        } else if !request.replicas {
             return None;
+        } else if (1..SPLIT_LEVEL).contains(&peers.state(node).level) {
+            // Only a replica on this node can tell whether that node leads.
+            let is_leader = |leader: ReplicaId| leader.node == node;
+            report::assumed(directory, node, |range| {
+                let own = replicas.get(range);
+                own.is_none_or(|own| own.group.leadership().leader.is_some_and(is_leader))
+            })
+        } else {
+            report::from_load(&timeout(within, peers.load(node, WITHOUT_KEYS)).await.ok()?.ok()?)
         };
         if peers.state(node).level < REGIONS_LEVEL {
             // Such a release lists no unreachable nodes, so it would be a witness of every node.

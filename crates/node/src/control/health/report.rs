@@ -1,11 +1,12 @@
-//! Builds this node's health report.
+//! Builds this node's health report, and those of older releases that send none.
 
+use latitude_directory::Directory;
 use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::peer::{
     DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, PeerPath, ReachedNodes,
     RunningReplica, peer_path,
 };
-use latitude_types::{RangeId, ReplicaId};
+use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use crate::cluster::Cluster;
 use crate::cluster::peers::{NoDetour, PathReport};
@@ -131,6 +132,26 @@ fn replica(host: &Host, handle: &Replica) -> RunningReplica {
         leader,
         deposed: host.metrics.times_deposed(handle.id()),
     }
+}
+
+/// The applied index of a replica that cannot report it. Such a replica counts as caught up.
+pub(super) const UNKNOWN_INDEX: u64 = u64::MAX;
+
+/// The assumed report of a live node of the first release, which reports not even its load. It runs the replicas
+/// that the directory gives it. A leader that reports itself has a higher term, and so overrides `may_lead`.
+pub(super) fn assumed(
+    directory: &Directory,
+    node: NodeId,
+    may_lead: impl Fn(RangeId) -> bool,
+) -> HealthReport {
+    let held = directory.ranges().filter(|range| range.replica_on(node).is_some());
+    let replicas = held.map(|range| RunningReplica {
+        range_id: range.id.0,
+        applied: UNKNOWN_INDEX,
+        leader: may_lead(range.id).then(LeaderView::default),
+        ..RunningReplica::default()
+    });
+    HealthReport { replicas: replicas.collect(), ..HealthReport::default() }
 }
 
 /// Derives a health report from the load report of an older release. A rolling upgrade needs it.

@@ -14,6 +14,7 @@ use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::links::Links;
+use super::report::UNKNOWN_INDEX;
 use crate::cluster::lost::reaches;
 use crate::control::last_copies::has_intact_quorum;
 
@@ -88,7 +89,8 @@ impl Survey {
         let mut survey = Self { links: Links::find(&reports), ..Self::default() };
         survey.update(reports);
         let highest = |replicas: &BTreeMap<_, RunningReplica>| {
-            replicas.values().map(|replica| replica.applied).max().unwrap_or(0)
+            let applied = replicas.values().map(|replica| replica.applied);
+            applied.filter(|index| *index != UNKNOWN_INDEX).max().unwrap_or(0)
         };
         survey.goals = survey.replicas.iter().map(|(range, of)| (*range, highest(of))).collect();
         let versions = survey.nodes.values().map(|report| report.directory_version);

@@ -8,7 +8,7 @@ use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
 use super::*;
 use crate::control::health::advice::explain;
 use crate::control::health::links::unequal_setting;
-use crate::control::health::report::from_load;
+use crate::control::health::report::{assumed, from_load};
 
 type Reports = BTreeMap<NodeId, HealthReport>;
 
@@ -166,10 +166,30 @@ fn no_node_may_stop_without_a_steady_leader_or_a_current_directory() {
 }
 
 #[test]
+fn a_node_of_the_first_release_counts_as_running_unless_a_report_contradicts_that() {
+    // n2 and n3 report nothing, and n1 believes that `leader` leads.
+    let beside_old_nodes = |leader, own: fn(&mut RunningReplica)| {
+        health(3, &[1, 2, 3], |reports| {
+            own(&mut node(reports, 1).replicas[0]);
+            for old in [2, 3] {
+                *node(reports, old) =
+                    assumed(&cluster(3, &[1, 2, 3]), NodeId(old), |_| old == leader);
+            }
+        })
+    };
+    for health in [beside_old_nodes(1, |_| {}), beside_old_nodes(2, |own| own.leader = None)] {
+        assert!(health.healthy() && health.needed.is_empty(), "{health:?}");
+    }
+    assert!(!beside_old_nodes(0, |own| own.leader = None).healthy());
+    let silent = beside_old_nodes(2, |own| own.leader.as_mut().unwrap().silent = vec![3]);
+    assert_eq!(needed(&silent), [1, 2]);
+}
+
+#[test]
 fn a_directory_is_old_only_if_its_version_is_known_and_below_the_required_one() {
     let recent_release =
         |directory_version| HealthReport { directory_version, ..HealthReport::default() };
-    let first_release = |range_id, applied| {
+    let without_health = |range_id, applied| {
         let mut load = LoadAnswer::default();
         load.ranges.push(Default::default());
         (load.ranges[0].range_id, load.ranges[0].applied) = (range_id, applied);
@@ -178,9 +198,9 @@ fn a_directory_is_old_only_if_its_version_is_known_and_below_the_required_one() 
     let cases = [
         (recent_release(7), true),
         (recent_release(8), false),
-        (first_release(1, 7), true),
-        (first_release(1, 8), false),
-        (first_release(2, 7), false),
+        (without_health(1, 7), true),
+        (without_health(1, 8), false),
+        (without_health(2, 7), false),
     ];
     for (report, is_old) in cases {
         let mut survey = Survey::new(reports(4, &[1, 2, 3]));
