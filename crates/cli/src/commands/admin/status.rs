@@ -91,7 +91,9 @@ pub(super) async fn poll(
 async fn request(client: &Client) -> Result<StatusReply, Error> {
     let mut status = client.admin().status().await?;
     let is_complete = |health: &ClusterHealth| health.healthy.is_some();
-    if status.health.as_ref().is_none_or(is_complete) {
+    // The first release reports no health at all. A later one omits it only while the node starts.
+    let is_starting = status.health.is_none() && status.version != "0.1.0";
+    if is_starting || status.health.as_ref().is_some_and(is_complete) {
         return Ok(status);
     }
     let others = status.nodes.iter().filter(|node| node.live && node.node != status.node);
