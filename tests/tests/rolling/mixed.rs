@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use latitude_client::Level;
 use latitude_testbed::Node;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::raw::http;
@@ -41,7 +42,8 @@ async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -
         fs::remove_file(&program).and_then(|()| symlink(version, &program))?;
         node.restart_with(flags, TIMEOUT).await
     };
-    let keys = fixture.client("eu").keyspace("default");
+    // The first release makes this keyspace causal. The session would then wait for the writes of a killed node.
+    let keys = fixture.client("eu").keyspace("default").with_level(Level::Strict);
     // No node returns to the release.
     for (leader, leader_version, voter, voter_version) in
         [(second, &old, third, &new), (third, &new, second, &old)]
