@@ -23,7 +23,8 @@ pub(super) const PRODUCT: &[&str] = &[
     "crates",
     "benches",
     ":!benches/floors.toml",
-    ":(exclude,glob)crates/*/tests/**",
+    ":(exclude,glob)crates/**/tests/**",
+    ":(exclude,glob)crates/**/tests.rs",
     ":(exclude,glob)crates/*/*.md",
 ];
 /// The files that decide how the shipped program is compiled and linked.
@@ -301,6 +302,24 @@ mod tests {
         for dir in dirs {
             assert!(PRODUCT.iter().any(|input| Path::new(dir).starts_with(input)), "{dir}");
         }
+    }
+
+    /// The product omits the modules with this name.
+    #[test]
+    fn no_module_named_tests_is_compiled_into_the_program() {
+        let files =
+            output(Command::new("git").current_dir(root()).args(["ls-files", "crates/*.rs"]));
+        let mut modules = 0;
+        for file in files.unwrap().lines().filter(|file| file.contains("/src/")) {
+            let source = fs::read_to_string(root().join(file)).unwrap();
+            let lines: Vec<_> = source.lines().map(str::trim).collect();
+            for (at, _) in lines.iter().enumerate().filter(|(_, line)| line.ends_with("mod tests;"))
+            {
+                assert_eq!(lines[at - 1], "#[cfg(test)]", "{file}");
+                modules += 1;
+            }
+        }
+        assert!(modules > 0);
     }
 
     #[test]
