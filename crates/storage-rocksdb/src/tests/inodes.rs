@@ -1,9 +1,12 @@
 //! A store on a small file system whose inodes other programs have taken. The tests need the right to mount.
 
+#![expect(unsafe_code, reason = "it mounts with system calls")]
+
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::process::Command;
 
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Engine, Kind, Result, Scan, SetName, View};
@@ -20,12 +23,15 @@ struct Disk(TempDir);
 
 impl Disk {
     /// `None` if this machine cannot mount one. With 0 inodes, it has no limit and reports none.
+    ///
+    /// It does not run `mount`. Until its `exec`, a child process would hold the lock of every open store, so another
+    /// test could not open its store again.
     fn mount(inodes: u32) -> Option<Self> {
         let at = tempfile::tempdir().unwrap();
-        let options = format!("size=1g,nr_inodes={inodes}");
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &options, "none"]).arg(at.path());
-        if !mount.output().is_ok_and(|output| output.status.success()) {
+        let (path, kind) = (c_path(&at), c"tmpfs".as_ptr());
+        let options = CString::new(format!("size=1g,nr_inodes={inodes}")).unwrap();
+        // SAFETY: each pointer is to a C string that outlives the call.
+        if unsafe { libc::mount(kind, path.as_ptr(), kind, 0, options.as_ptr().cast()) } != 0 {
             let test = std::thread::current();
             let test = test.name().unwrap_or_default();
             // Not with `eprintln!`, because the output of a test that passes is not shown.
@@ -70,8 +76,14 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
+        let path = c_path(&self.0);
+        // SAFETY: the pointer is to a C string that outlives the call.
+        unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) };
     }
+}
+
+fn c_path(directory: &TempDir) -> CString {
+    CString::new(directory.path().as_os_str().as_bytes()).unwrap()
 }
 
 fn write_row(engine: &RocksEngine, key: u32, len: u64) {
