@@ -3,6 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 
+use super::tables::number;
 use crate::rows::{REGIONS, Rows};
 
 const OPERATIONS: [&str; 6] = [
@@ -53,7 +54,7 @@ pub(super) fn draw(rows: &Rows) -> Result<String> {
             for (index, (_, pointer, colour)) in SERIES.into_iter().enumerate() {
                 let (ms, y) = (cost.median(pointer)?, top + index * BAR);
                 svg.push(rectangle(left, y, pixels(ms), BAR - 1, colour));
-                svg.push(text(left + pixels(ms) + 5, y, &format!("{ms:.0}")));
+                svg.push(text(left + pixels(ms) + 5, y, &number(ms)));
             }
             let limit = left + pixels(cost.median("/limit")?);
             svg.push(rectangle(limit - 1, top - 3, 2, 2 * BAR + 5, "black"));
@@ -78,4 +79,23 @@ fn rectangle(x: usize, y: usize, width: usize, height: usize, colour: &str) -> S
 
 fn text(x: usize, top: usize, content: &str) -> String {
     format!(r#"<text x="{x}" y="{}">{content}</text>"#, top + 12)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_latency_below_a_millisecond_is_not_labelled_zero() {
+        let costs = OPERATIONS.into_iter().flat_map(|operation| {
+            REGIONS.map(|region| {
+                json!({
+                    "kind": "wide_area_cost", "unit": "ms", "operation": operation, "region": region,
+                    "latitude": 83.4, "etcd": 0.2, "limit": 80,
+                })
+            })
+        });
+        let svg = draw(&Rows(costs.collect())).unwrap();
+        assert!(svg.contains(">83</text>") && svg.contains(">0.2</text>"), "{svg}");
+    }
 }

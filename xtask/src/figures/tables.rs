@@ -361,7 +361,7 @@ fn bold_if(loses: bool, text: String) -> String {
     if loses { format!("**{text}**") } else { text }
 }
 
-fn number(figure: f64) -> String {
+pub(super) fn number(figure: f64) -> String {
     if figure < 9.95 { format!("{figure:.1}") } else { grouped(figure.round() as u64) }
 }
 
