@@ -36,10 +36,7 @@ fn regions(rows: &Rows) -> Result<String> {
     for first in rows.select(json!({ "kind": "wide_area_cost", "region": REGIONS[0] }))?.0 {
         let costs =
             rows.select(json!({ "kind": "wide_area_cost", "operation": first["operation"] }))?;
-        let latitude = by_region(&costs, |row| {
-            let loses = row["etcd"].is_number() && row["latitude"].as_f64() > row["etcd"].as_f64();
-            bold_if(loses, cell(row, "/latitude"))
-        });
+        let latitude = by_region(&costs, cost);
         let etcd = if first["etcd"].is_null() {
             String::new()
         } else {
@@ -53,6 +50,13 @@ fn regions(rows: &Rows) -> Result<String> {
         lines.push(format!("{}, median | ms | {medians} | ", cell(near, "/operation")));
     }
     Ok(table("from eu / us / ap | unit | Latitude | etcd", lines))
+}
+
+/// Latitude's cost, in bold if it is higher than etcd's after rounding.
+fn cost(row: &Value) -> String {
+    let is_higher = row["etcd"].is_number() && row["latitude"].as_f64() > row["etcd"].as_f64();
+    let printed = cell(row, "/latitude");
+    bold_if(is_higher && printed != cell(row, "/etcd"), printed)
 }
 
 fn by_region(rows: &Rows, figure: impl Fn(&Value) -> String) -> String {
@@ -287,7 +291,7 @@ fn overload(rows: &Rows) -> Result<String> {
         "/elections",
         "/errors",
     ];
-    let header = "phase | offered, times the first rate | successful per second | 99th percentile, ms | in the nodes, ms | longest renewal, ms | of idle clients, ms | locks lost | of idle clients | elections | failed";
+    let header = "phase | offered, times the first rate | successful per second | 99th percentile, ms | in the nodes, ms | longest renewal, ms | longest idle renewal, ms | locks lost | idle locks lost | elections | failed";
     let table = table(header, phases.iter().map(|phase| cells(phase, &pointers)));
     // More requests in flight can give a higher rate, so the benchmark's name for this phase would mislead.
     let table = table.replace("| capacity |", "| 512 in flight |");
@@ -387,6 +391,12 @@ mod tests {
         let (ours, etcd) = (round(50, 1_000, 30_000), round(100, 2_000, 9_000));
         assert_eq!(long_cells(&ours, Some(&etcd)).unwrap(), "50 | **0.50** | 1.0 | **30** | 2 `A`");
         assert_eq!(long_cells(&ours, None).unwrap(), "50 |  | 1.0 | 30 | 2 `A`");
+    }
+
+    #[test]
+    fn a_cost_is_bold_only_if_the_printed_figures_differ() {
+        let costs = [83.4, 83.6].map(|ms| cost(&json!({ "latitude": ms, "etcd": 83.1 })));
+        assert_eq!(costs, ["83", "**84**"]);
     }
 
     #[test]
