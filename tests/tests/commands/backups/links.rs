@@ -63,8 +63,18 @@ async fn cut_after_set_up(name: &str, detours: &str) -> Result<Fixture> {
     .await?;
     let eu = cli_in(&fixture, 0, EU);
     run_all(&eu, SET_UP).await?;
+    let eu_node = fixture.number(0).await?;
+    // Even a healthy replica may not be admitted yet. After the cut, ap would then accept the write in its place.
+    eventually("the node in eu serves causal reads of the key", async || {
+        let get = "get within -k shop --level causal --receipt full --output json";
+        let absent: serde_json::Value = serde_json::from_str(&eu.exits(1, get).await?.0)?;
+        ensure!(absent["receipt"]["node"] == eu_node, "{absent}");
+        Ok(())
+    })
+    .await?;
     wan(&fixture)?.partition(&[EU], &[US]);
-    eu.ok("put within causal -k shop --level causal").await?;
+    let put = eu.json("put within causal -k shop --level causal --receipt full").await?;
+    ensure!(put["receipt"]["node"] == eu_node, "another node has accepted the write: {put}");
     Ok(fixture)
 }
 
