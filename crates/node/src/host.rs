@@ -14,6 +14,7 @@ mod cpu;
 pub(crate) mod disk;
 pub(crate) mod events;
 pub(crate) mod frames;
+pub(crate) mod large_frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
@@ -74,6 +75,8 @@ pub(crate) struct Host {
     pub(crate) throttle: Throttle,
     /// The large replies and events that wait to be encoded as JSON.
     pub(crate) encodings: Turns,
+    /// The watches that wait to build a large frame.
+    pub(crate) large_frames: Turns,
     pub(crate) cpu: Mutex<CpuWindow>,
     pub(crate) stalls: Box<dyn StallMeter>,
 }

@@ -35,7 +35,6 @@ use crate::cluster::{Cluster, stored_directory, wall_clock};
 use crate::control::bootstrap::Bootstrap;
 use crate::control::recovery::Recovery;
 use crate::control::{Control, balancer};
-use crate::host::Host;
 use crate::host::adversary::DelayedApply;
 use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
@@ -48,6 +47,7 @@ use crate::host::syncs::TimedFlush;
 use crate::host::tasks::{Tasks, spawn_detached};
 use crate::host::throttle::Throttle;
 use crate::host::turns::Turns;
+use crate::host::{Host, large_frames};
 use crate::kv::Kv;
 use crate::replica::Replicas;
 use crate::streams::{LocalWatermarks, Streams};
@@ -178,6 +178,7 @@ impl Node {
             disk: Shortages::default(),
             throttle: Throttle::default(),
             encodings: Turns::default(),
+            large_frames: Turns::new(large_frames::TURNS_MAX),
             cpu: Mutex::default(),
             stalls,
         });

@@ -92,6 +92,11 @@ impl GuardedWatch {
         self.watch.shared_batch().await;
     }
 
+    /// See [`Watch::has_large_backlog`].
+    pub(crate) fn has_large_backlog(&self) -> bool {
+        self.watch.has_large_backlog()
+    }
+
     /// See [`Watch::next_turn`].
     pub(crate) fn next_turn(&self) -> Option<Instant> {
         self.watch.next_turn()

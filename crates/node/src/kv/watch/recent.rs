@@ -34,6 +34,7 @@ struct Kept {
     batch: Batch,
     at: Instant,
     bytes: usize,
+    encoded_len: usize,
     is_read: AtomicBool,
 }
 
@@ -66,15 +67,22 @@ impl Recent {
         }))
     }
 
+    /// The encoded length of the events in the batches from this number on. `None` if one of them was dropped.
+    pub(super) fn encoded_len_from(&self, number: usize) -> Option<usize> {
+        let batches = self.batches.iter().skip(number.checked_sub(self.first)?);
+        Some(batches.map(|kept| kept.encoded_len).sum())
+    }
+
     /// Adds a batch, and drops old ones. Each reader adds the memory that a poll of its own could take. Returns `false`
     /// if no reader has kept up.
     pub(super) fn push(&mut self, batch: Batch, readers: usize, now: Instant) -> bool {
+        let (encoded_len, is_read) = (batch.encoded_len(), AtomicBool::new(false));
         let bytes = size_of::<Kept>()
             + size_of_val(&batch.marks[..])
             + size_of::<SharedEvent>() * batch.events.len()
-            + batch.encoded_len();
+            + encoded_len;
         self.bytes += bytes;
-        self.batches.push_back(Kept { batch, at: now, bytes, is_read: AtomicBool::new(false) });
+        self.batches.push_back(Kept { batch, at: now, bytes, encoded_len, is_read });
         let bytes_max = FRAME_BYTES.min(readers * GLANCE_BYTES);
         let mut has_reader = true;
         while self

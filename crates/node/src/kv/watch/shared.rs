@@ -89,6 +89,14 @@ impl Watch {
         }
     }
 
+    /// Whether the shared batches that this watch has not taken make a large frame, or it has missed one.
+    pub(crate) fn has_large_backlog(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| {
+            let len = reader.recent.borrow().encoded_len_from(reader.next_batch);
+            len.is_none_or(|len| len > SMALL_FRAME_LEN)
+        })
+    }
+
     /// Fills the next frame from the shared polls. Returns `false` if the watch must poll alone. Cancel-safe.
     pub(super) async fn collect_shared(&mut self) -> bool {
         if self.reader.is_none() {

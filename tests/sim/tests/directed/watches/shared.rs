@@ -1,11 +1,14 @@
 //! Watches of the same keys at one node, which share their polls.
 
 use anyhow::{Context, Result};
+use futures::TryStreamExt;
 use futures::future::try_join_all;
-use latitude_client::{Level, NodeId, wire};
+use futures::stream::FuturesUnordered;
+use latitude_client::{Level, NodeId, Transaction, Watch, wire};
 use latitude_consistency::Token;
 use latitude_sim::Cluster;
 use latitude_sim::cluster::Crash;
+use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
 
 use super::long_logs;
@@ -118,5 +121,36 @@ fn a_stall_reaches_all_watches_and_outlasts_their_shared_polls() {
         script.on(Cluster::heal).await;
         assert_eq!(staying.up_to("k").await?.len(), 1);
         staying.until(|watcher| !watcher.is_stalled).await.map(drop)
+    });
+}
+
+/// All watches use one connection, so their events arrive in the order in which the node has built the frames.
+#[test]
+fn a_small_frame_overtakes_the_large_frames_of_many_watches() {
+    const MANY: usize = 100;
+    let grouped = wire::CreateKeyspaceRequest { group_separator: "/".into(), ..split_at(&[]) };
+    play(layout(24, 3), grouped, async |script| {
+        let keyspace = script.host.client_of(1).keyspace(KEYSPACE);
+        let open = |prefix| keyspace.watch(prefix).into_future();
+        let mut watches = try_join_all(["g/many"; MANY].map(open)).await?;
+        watches.extend(try_join_all(["g/pair"; 2].map(open)).await?);
+        sleep(3 * SECOND).await;
+
+        // The limit of a small frame is 4 KiB. A batch of 300,000 bytes is too large to share.
+        for (len, takes_turns) in [(3_000, false), (5_000, true), (300_000, true)] {
+            let arrive = async |(index, watch): (usize, &mut Watch)| {
+                while watch.next().await?.events.is_empty() {}
+                anyhow::Ok(index)
+            };
+            let arrivals: FuturesUnordered<_> =
+                watches.iter_mut().enumerate().map(arrive).collect();
+            let both = Transaction::new().put("g/many", vec![7; len]).put("g/pair", "v");
+            let write = async { Ok(script.strict().transact(both).await?) };
+            let (order, _) = futures::try_join!(arrivals.try_collect::<Vec<_>>(), write)?;
+            let before = order.iter().take_while(|index| **index < MANY).count();
+            assert_eq!(before < MANY / 2, takes_turns, "{before} frames of {len} bytes came first");
+            sleep(3 * SECOND).await;
+        }
+        Ok(())
     });
 }
