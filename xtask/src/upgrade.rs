@@ -1,7 +1,7 @@
 //! Tests an upgrade of a cluster from each earlier release, node by node, under load.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -51,17 +51,7 @@ fn released(release: &str) -> Result<PathBuf> {
         return Ok(program);
     }
     println!("upgrade: building the release {release}, once");
-    let (source, archive) = (dir.join("source"), dir.join("source.tar"));
-    fs::create_dir_all(source.join(".cargo"))?;
-    let git = Command::new("git")
-        .current_dir(cargo::root())
-        .args(["archive", "--output"])
-        .arg(&archive)
-        .arg(release)
-        .status()
-        .context("cannot start git")?;
-    anyhow::ensure!(git.success(), "this clone lacks commit {release}: fetch the full history");
-    run(Command::new("tar").arg("xf").arg(&archive).arg("-C").arg(&source))?;
+    let source = unpack(release, &dir)?;
     // The release links this machine's RocksDB archive too.
     let rocksdb = ".cargo/rocksdb.toml";
     fs::copy(cargo::root().join(rocksdb), source.join(rocksdb)).context(rocksdb)?;
@@ -71,8 +61,25 @@ fn released(release: &str) -> Result<PathBuf> {
     run(build.current_dir(&source))?;
     fs::rename(built.join("debug/latitude"), &program)?;
     fs::remove_dir_all(&source)?;
-    fs::remove_file(&archive)?;
     Ok(program)
+}
+
+/// Writes the files of a commit to a subdirectory of `dir`, and returns it.
+fn unpack(commit: &str, dir: &Path) -> Result<PathBuf> {
+    let (source, archive) = (dir.join("source"), dir.join("source.tar"));
+    fs::create_dir_all(source.join(".cargo"))?;
+    let git = Command::new("git")
+        .current_dir(cargo::root())
+        .args(["archive", "--output"])
+        .arg(&archive)
+        .arg(commit)
+        .status()
+        .context("cannot start git")?;
+    anyhow::ensure!(git.success(), "this clone lacks commit {commit}: fetch the full history");
+    // With the commit's time on the files, cargo would reuse the crates of another release that has the same version.
+    run(Command::new("tar").args(["x", "--touch", "-f"]).arg(&archive).arg("-C").arg(&source))?;
+    fs::remove_file(&archive)?;
+    Ok(source)
 }
 
 #[cfg(test)]
@@ -85,6 +92,15 @@ mod tests {
         let table = page.split("\n## ").next().unwrap();
         let listed = table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         assert_eq!(listed.rev().collect::<Vec<_>>(), RELEASES);
+    }
+
+    #[test]
+    fn unpacked_files_are_no_older_than_an_earlier_build() {
+        let dir = tempfile::tempdir().unwrap();
+        let modified = |path: &Path| fs::metadata(path).unwrap().modified().unwrap();
+        let built = modified(dir.path());
+        let source = unpack("HEAD", dir.path()).unwrap();
+        assert!(modified(&source.join("Cargo.toml")) >= built);
     }
 
     #[test]
