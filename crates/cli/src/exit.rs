@@ -150,6 +150,9 @@ mod tests {
                 | Reason::NotEnabled
                 | Reason::NotOneGroup
                 | Reason::OutOfBounds
+                | Reason::IdBehind
+                | Reason::SessionReset
+                | Reason::Overflow
                 | Reason::PositionInvalid
                 | Reason::PositionForeign => 2,
                 Reason::LockLost => 125,

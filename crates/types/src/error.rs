@@ -203,6 +203,14 @@ reasons! {
     Conflict = "CONFLICT", Unavailable;
     /// An add in a transaction's function would take its counter out of bounds.
     OutOfBounds = "OUT_OF_BOUNDS", Precondition;
+    /// The node holds a write that is younger than the operation id, and that would defeat this local write. Send it
+    /// again with a new id.
+    IdBehind = "ID_BEHIND", Precondition;
+    /// The client has given up the session in which the call began. Later calls use a new session, which may miss the
+    /// writes of the old one.
+    SessionReset = "SESSION_RESET", Precondition;
+    /// A counter does not fit into 64 bits, or a number or a sum is beyond the range of its type.
+    Overflow = "OVERFLOW", Precondition;
 }
 
 impl fmt::Display for Reason {
