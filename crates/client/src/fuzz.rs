@@ -50,7 +50,7 @@ fn replies() -> Vec<Vec<u8>> {
     use v1::reply::Result as Wire;
     use v1::typed_value::Value;
     let (value, version) = (Bytes::from_static(b"v"), Some(version()));
-    let typed = |value| v1::TypedValue { value: Some(value) };
+    let typed = |value| v1::TypedValue { value: Some(value), ..Default::default() };
     let got = v1::GetResult {
         value: Some(value.clone()),
         version: version.clone(),

@@ -14,7 +14,7 @@ pub(super) struct Types(BTreeMap<Bytes, Value>);
 impl Types {
     /// Reads a key. `None` unless it was written as one of these types.
     pub(super) fn get(&self, key: &Bytes, version: &v1::Version) -> Option<v1::GetResult> {
-        let typed = v1::TypedValue { value: Some(self.0.get(key)?.clone()) };
+        let typed = v1::TypedValue { value: Some(self.0.get(key)?.clone()), ..Default::default() };
         Some(v1::GetResult {
             value: None,
             version: Some(version.clone()),

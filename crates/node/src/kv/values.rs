@@ -159,7 +159,7 @@ fn to_wire(value: Value) -> (Option<Bytes>, Option<v1::TypedValue>) {
                 .collect(),
         }),
     };
-    (None, Some(v1::TypedValue { value: Some(typed) }))
+    (None, Some(v1::TypedValue { value: Some(typed), ..Default::default() }))
 }
 
 /// Encodes the ids of the first [`CONTEXT_IDS_MAX`] siblings. The next read returns the rest.
