@@ -294,6 +294,10 @@ type Command struct {
 	Moment []byte `protobuf:"bytes,61,opt,name=moment,proto3,oneof" json:"moment,omitempty"`
 	// Adds `stages` to a short receipt. Unlike a full receipt, this never makes the node read more.
 	ReportStages bool `protobuf:"varint,62,opt,name=report_stages,json=reportStages,proto3" json:"report_stages,omitempty"`
+	// For a causal or eventual write with an `id`: no other attempt with this id can take effect, so the client can still
+	// replace the id. The write then fails with ID_BEHIND if the node holds a younger write that would defeat it. Send
+	// it again without this flag, with a new id whose birth is above the `clock` of that reply.
+	IdReplaceable bool `protobuf:"varint,63,opt,name=id_replaceable,json=idReplaceable,proto3" json:"id_replaceable,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*Command_Get
@@ -513,6 +517,13 @@ func (x *Command) GetMoment() []byte {
 func (x *Command) GetReportStages() bool {
 	if x != nil {
 		return x.ReportStages
+	}
+	return false
+}
+
+func (x *Command) GetIdReplaceable() bool {
+	if x != nil {
+		return x.IdReplaceable
 	}
 	return false
 }
@@ -6382,7 +6393,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xa3\x10\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xca\x10\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6413,7 +6424,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05relay\x18- \x01(\bR\x05relay\x12 \n" +
 	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
 	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12#\n" +
-	"\rreport_stages\x18> \x01(\bR\freportStages\x12$\n" +
+	"\rreport_stages\x18> \x01(\bR\freportStages\x12%\n" +
+	"\x0eid_replaceable\x18? \x01(\bR\ridReplaceable\x12$\n" +
 	"\x03get\x18\x10 \x01(\v2\x10.latitude.v1.GetH\x00R\x03get\x12$\n" +
 	"\x03put\x18\x11 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
 	"\x06delete\x18\x12 \x01(\v2\x13.latitude.v1.DeleteH\x00R\x06delete\x12D\n" +

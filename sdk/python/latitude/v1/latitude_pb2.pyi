@@ -39,7 +39,7 @@ class BatchRequest(_message.Message):
     def __init__(self, commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ["accept", "ack_replicas", "commit", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "moment", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "report_stages", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "traceparent", "transact", "ttl_ms", "unlock"]
+    __slots__ = ["accept", "ack_replicas", "commit", "compare_and_set", "counter_add", "counter_reset", "delete", "edit", "flag_disable", "flag_enable", "get", "get_many", "get_part", "id", "id_replaceable", "join", "keyspace", "keyspace_id", "level", "lock", "map_put", "map_remove", "max_staleness_ms", "moment", "no_forward", "persist", "put", "query", "range_epoch", "range_id", "receipt", "region", "relay", "renew_lock", "report_stages", "request_id", "scan", "session_slot", "set_add", "set_remove", "slot_reset", "tag", "timeout_ms", "token", "touch", "traceparent", "transact", "ttl_ms", "unlock"]
     ACCEPT_FIELD_NUMBER: _ClassVar[int]
     ACK_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
@@ -54,6 +54,7 @@ class Command(_message.Message):
     GET_MANY_FIELD_NUMBER: _ClassVar[int]
     GET_PART_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    ID_REPLACEABLE_FIELD_NUMBER: _ClassVar[int]
     JOIN_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -102,6 +103,7 @@ class Command(_message.Message):
     get_many: GetMany
     get_part: GetPart
     id: _types_pb2.OperationId
+    id_replaceable: bool
     join: Join
     keyspace: str
     keyspace_id: int
@@ -136,7 +138,7 @@ class Command(_message.Message):
     transact: Transact
     ttl_ms: int
     unlock: Unlock
-    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., traceparent: _Optional[str] = ..., moment: _Optional[bytes] = ..., report_stages: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: bool = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: bool = ..., relay: bool = ..., traceparent: _Optional[str] = ..., moment: _Optional[bytes] = ..., report_stages: bool = ..., id_replaceable: bool = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
 
 class CommandFrame(_message.Message):
     __slots__ = ["commands", "report_progress"]
