@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use latitude_client::{Client, NodeId, Result, wire};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -17,7 +16,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node whose writes may be unfolded.
 struct Unconfirmed {
-    address: String,
     /// Its clock at its first reply.
     clock: Option<u64>,
     awaited_until: Instant,
@@ -34,8 +32,7 @@ pub(crate) async fn wait(
     let mut unconfirmed = BTreeMap::new();
     for node in nodes.into_iter().filter(|node| node.state() != wire::NodeState::Gone) {
         let awaited_until = if node.live { began + SILENCE_MAX } else { began };
-        unconfirmed
-            .insert(node.node, Unconfirmed { address: node.address, clock: None, awaited_until });
+        unconfirmed.insert(node.node, Unconfirmed { clock: None, awaited_until });
     }
     let mut pause = Duration::ZERO;
     while let Some(until) =
@@ -55,16 +52,7 @@ async fn poll(
     selection: &Selection,
     unconfirmed: &mut BTreeMap<u32, Unconfirmed>,
 ) -> Result<()> {
-    let mut replies = client.admin().deltas().await?;
-    // Some older releases do not query the other nodes.
-    if let [wire::ListDeltasReply { node: serving, clock: 0, .. }] = replies[..] {
-        let others = unconfirmed
-            .iter()
-            .filter(|(id, node)| **id != serving && Instant::now() < node.awaited_until);
-        let direct = join_all(others.map(|(_, node)| client.deltas_at(&node.address, ""))).await;
-        replies.extend(direct.into_iter().flatten());
-    }
-    for reply in replies {
+    for reply in client.admin().deltas().await? {
         let Some(node) = unconfirmed.get_mut(&reply.node) else { continue };
         let own = reply
             .deltas
@@ -74,17 +62,10 @@ async fn poll(
             unconfirmed.remove(&reply.node);
             continue;
         };
-        if node.clock.is_none() {
-            node.clock = match reply.clock {
-                // An older release has its clock only in its status.
-                0 => client.status_of(&node.address).await.ok().map(|status| status.clock),
-                clock => Some(clock),
-            };
-        }
-        match node.clock {
-            Some(clock) if folded >= clock => drop(unconfirmed.remove(&reply.node)),
-            Some(_) => node.awaited_until = Instant::now() + SILENCE_MAX,
-            None => {}
+        if folded >= *node.clock.get_or_insert(reply.clock) {
+            unconfirmed.remove(&reply.node);
+        } else {
+            node.awaited_until = Instant::now() + SILENCE_MAX;
         }
     }
     Ok(())

@@ -297,7 +297,7 @@ fn the_key_of_an_import_is_a_column_or_a_tls_key() {
     for (line, code) in [
         ("import rows.tsv", 2),
         ("import rows.tsv --key moved", 3),
-        ("import people.csv --key id --cert-key moved", 3),
+        ("import people.csv --key id --tls-key moved", 3),
         ("import people.csv --key-column id --key moved", 3),
         ("import people.csv --key-column id --tls-key moved", 3),
         ("get k --key moved", 3),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use latitude_client::{Client, Error, Reason, Timestamp, wire};
+use latitude_client::{Client, Error, Timestamp, wire};
 use tokio::time::Instant;
 
 use super::followed::Followed;
@@ -58,7 +58,6 @@ impl Reporter {
         };
         let recorded = self.client.admin().record_backup(request).await;
         self.reported = moment.map(|_| Instant::now());
-        // `admin status` already warns of an unfinished upgrade.
-        recorded.err().filter(|error| error.reason != Reason::NotEnabled)
+        recorded.err()
     }
 }

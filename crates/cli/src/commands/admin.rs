@@ -18,7 +18,7 @@ pub(crate) mod ranges;
 mod rebalancer;
 pub(crate) mod role;
 mod settings;
-pub(crate) mod status;
+mod status;
 mod transactions;
 mod upgrade;
 mod user;
@@ -150,12 +150,6 @@ pub(crate) enum AdminCommand {
     /// Finish an upgrade, after every node runs the new version
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Alias of `range transfer-leader`
-    #[command(hide = true)]
-    TransferLeader(range::TransferLeaderArgs),
-    /// Alias of `range move`
-    #[command(hide = true)]
-    MoveReplica(range::MoveReplicaArgs),
 }
 
 impl AdminArgs {
@@ -213,7 +207,5 @@ pub(super) async fn run(
         AdminCommand::Upgrade(upgrade::UpgradeCommand::Finish) => {
             upgrade::finish(&admin, output).await
         }
-        AdminCommand::TransferLeader(args) => range::transfer_leader(args, &admin, output).await,
-        AdminCommand::MoveReplica(args) => range::move_replica(args, &admin, output).await,
     }
 }

@@ -43,8 +43,8 @@ of the rounds, or the higher middle value if their number is even.
   FOLLOWERS %   reads that a follower served, according to their receipts
   WAITS %       reads that waited for their replica to catch up with the session
 
-A dash marks a figure that is not available: older nodes do not count requests and frames, and nodes with TLS \
-provide no counts. With --to, counts cover only the listed nodes, and SERVER and OTHERS are not measured.
+A dash marks a figure that is not available: nodes with TLS provide no counts. With --to, counts cover \
+only the listed nodes, and SERVER and OTHERS are not measured.
 
 With --binary, etcd runs with as many nodes as Latitude and receives requests at its leader; Redis runs with one \
 node. Both sync every write. etcd reads are linearizable at level strict and serializable at other levels. Apart \

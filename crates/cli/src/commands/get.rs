@@ -162,7 +162,7 @@ pub(super) async fn run(
 }
 
 /// Reads all keys in one request. Returns `None`, after a note, if they must be read one by one: the keys or
-/// their values exceed a request's limits, or the cluster has nodes of an older version.
+/// their values exceed a request's limits.
 async fn at_one_moment(
     keyspace: &Keyspace,
     keys: &[Bytes],
@@ -171,10 +171,7 @@ async fn at_one_moment(
 ) -> Result<Option<Vec<Answer<KeyState>>>, Failure> {
     let mut answer = match keyspace.get_states(keys).await {
         Ok(answer) => answer,
-        Err(error)
-            if matches!(error.reason, Reason::BatchTooLarge | Reason::NotEnabled)
-                && !args.changed =>
-        {
+        Err(error) if error.reason == Reason::BatchTooLarge && !args.changed => {
             let why = error.message;
             output.note(&format!("the keys are read one by one, not at one moment: {why}"))?;
             return Ok(None);

@@ -157,10 +157,9 @@ fn encoding(label: &str) -> Result<&'static Encoding, String> {
     })
 }
 
-/// In `import` and `watch`, `--key` has another meaning, so the TLS key flag becomes `--tls-key`. `--cert-key` is a
-/// released alias.
+/// In `import` and `watch`, `--key` has another meaning, so the TLS key flag becomes `--tls-key`.
 pub(super) fn rename_tls_key(key: clap::Arg) -> clap::Arg {
-    key.long("tls-key").alias(None).alias("cert-key")
+    key.long("tls-key").alias(None)
 }
 
 pub(super) async fn run(

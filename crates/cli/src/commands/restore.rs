@@ -27,7 +27,6 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::place::{IdentityArgs, PlaceArgs};
 use crate::flags::{ConnectArgs, OutputArgs};
-use crate::message::excerpt;
 use crate::output::human::count;
 use crate::output::progress::Progress;
 use crate::output::{Format, Output};
@@ -125,7 +124,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     }
 
     let lock = job.claim(&plan).await?;
-    // Older nodes check no settings in advance. If they refuse one after a change, the job stays, so that status warns.
+    // The cluster may have changed since the check. After the first keyspace, the job stays, so that status warns.
     let mut states = Vec::new();
     let states = match prepare(&plan, &job, &client, &mut states).await {
         Err(failure) if begun.is_none() && states.is_empty() && failure.exit() == Exit::Refused => {
@@ -251,8 +250,6 @@ async fn restore(
             }
             (records, bytes) = (records + file.records, bytes + file.len);
         }
-        let named = |key: &Vec<u8>| format!("{} in {}", excerpt(key), saved.settings.name);
-        restored.incomplete.extend(state.incomplete.iter().map(named));
         restored.warnings.extend(state.saturated.warnings(&saved.settings.name));
     }
     for saved in &plan.keyspaces {
@@ -314,11 +311,6 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
     if !restored.consumers.is_empty() {
         output.note(&format!(
 "these consumers cannot continue from their positions, so run them with --on-reset rescan: {}", restored.consumers.join(", ")))?;
-    }
-    for key in &restored.incomplete {
-        output.note(&format!(
-            "error: the key {key} was restored only in part, because it has more than 4 MiB: run `latitude admin upgrade finish`, and restore its keyspace again"
-        ))?;
     }
     if restored.expired > 0 {
         let rows = count(restored.expired, "expired row");

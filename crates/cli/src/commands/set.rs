@@ -110,10 +110,8 @@ pub(super) async fn run(
     }
     if !alone {
         match keyspace.edit(&key, edit).await {
-            // The cluster is too old for edits, or one edit cannot hold all elements.
-            Err(error)
-                if matches!(error.reason, Reason::NotEnabled | Reason::BatchTooLarge)
-                    && !error.may_have_applied() => {}
+            // One edit cannot hold all elements.
+            Err(error) if error.reason == Reason::BatchTooLarge && !error.may_have_applied() => {}
             edited => {
                 let (answer, saved) = (edited?.map(|edited| edited.version), session.save());
                 for _ in &args.elements {

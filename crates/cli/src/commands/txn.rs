@@ -175,7 +175,6 @@ impl TxnArgs {
         parts: &[Part<'_>],
         handle: &Keyspace,
     ) -> Result<Answer<CommitOutcome>, Error> {
-        // A transaction on one group also works in a cluster with older nodes.
         if self.in_keyspace.is_empty() && self.min.is_empty() && self.max.is_empty() {
             match handle.transact(parts[0].transaction.clone()).await {
                 Err(mut error) if error.reason == Reason::NotOneGroup => {

@@ -211,18 +211,14 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     match command {
         KeyspaceCommand::Create(args) => {
-            let compress = args.compress;
             let keyspace = match args.if_not_exists {
                 true => admin.ensure_keyspace(create_request(args)?).await?,
                 false => admin.create_keyspace(create_request(args)?).await?,
             };
-            check_compress(compress, &keyspace)?;
             print_all(&[keyspace], keyspaces_table, keyspace_json, output)?;
         }
         KeyspaceCommand::Set(args) => {
-            let compress = args.compress;
             let keyspace = admin.alter_keyspace(alter_request(args)?).await?;
-            check_compress(compress, &keyspace)?;
             print_all(&[keyspace], keyspaces_table, keyspace_json, output)?;
         }
         KeyspaceCommand::Home(args) => return home::run(args, admin, output).await,
@@ -247,16 +243,6 @@ pub(super) async fn run(
         }
     }
     Ok(Exit::Success)
-}
-
-/// An older node ignores `--compress`. The keyspace would then be compressed after an upgrade.
-fn check_compress(requested: Option<bool>, keyspace: &KeyspaceStatus) -> Result<(), Failure> {
-    if requested.is_none() || keyspace.compress.is_some() {
-        return Ok(());
-    }
-    let message = "the command took effect without --compress, because the node runs an older version: upgrade it, \
-        then use `admin keyspace set`";
-    Err(Failure::Usage(message.into()))
 }
 
 fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Failure> {

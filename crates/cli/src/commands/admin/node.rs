@@ -235,12 +235,6 @@ async fn can_stop(
             "the contacted node has no cluster status yet: retry, or choose another node with --to";
         return Err(Error::new(Reason::Unreachable, message).into());
     };
-    if health.healthy.is_none() {
-        return Err(Failure::UsageWithHint {
-            message: "the nodes run a release that does not support can-stop".into(),
-            hint: "use `latitude admin status` until one node is upgraded".into(),
-        });
-    }
     if status.nodes.iter().all(|known| known.node != node.0) {
         return Err(Error::new(Reason::ArgumentInvalid, format!("there is no node {node}")).into());
     }

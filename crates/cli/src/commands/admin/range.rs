@@ -122,7 +122,7 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-pub(super) async fn move_replica(
+async fn move_replica(
     args: MoveReplicaArgs,
     admin: &Admin,
     output: &mut Output<'_>,
@@ -148,7 +148,7 @@ pub(super) async fn move_replica(
     Ok(if moved.done { Exit::Success } else { Exit::Unavailable })
 }
 
-pub(super) async fn transfer_leader(
+async fn transfer_leader(
     TransferLeaderArgs { range, to_node }: TransferLeaderArgs,
     admin: &Admin,
     output: &mut Output<'_>,

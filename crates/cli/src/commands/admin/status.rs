@@ -7,10 +7,9 @@ mod snapshots;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
 use latitude_client::Client;
 use latitude_client::wire::{ClusterHealth, Shedding, StatusReply};
-use latitude_types::{Error, NodeId, Timestamp};
+use latitude_types::{NodeId, Timestamp};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +40,8 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let reports_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(is_healthy);
+    let reports_healthy =
+        |status: &StatusReply| status.health.as_ref().is_some_and(ClusterHealth::healthy);
     let first = poll(client, wait, reports_healthy, output).await?;
     let status = in_region(first, client, connect, output).await?;
     match output.format() {
@@ -66,7 +66,7 @@ pub(super) async fn poll(
 ) -> Result<StatusReply, Failure> {
     let (begun, mut reported) = (Instant::now(), String::new());
     loop {
-        let status = request(client).await;
+        let status = client.admin().status().await;
         let is_over = wait.is_none_or(|wait| begun.elapsed() >= wait);
         let obstacle = match status {
             Ok(status) if is_over || is_final(&status) => return Ok(status),
@@ -84,25 +84,6 @@ pub(super) async fn poll(
         }
         sleep(POLL_EVERY).await;
     }
-}
-
-/// The status of the first reachable node. A node of an earlier release detects neither damage nor lag, so
-/// its verdict is replaced by that of an upgraded node, if there is one.
-async fn request(client: &Client) -> Result<StatusReply, Error> {
-    let mut status = client.admin().status().await?;
-    let is_complete = |health: &ClusterHealth| health.healthy.is_some();
-    // The first release reports no health at all. A later one omits it only while the node starts.
-    let is_starting = status.health.is_none() && status.version != "0.1.0";
-    if is_starting || status.health.as_ref().is_some_and(is_complete) {
-        return Ok(status);
-    }
-    let others = status.nodes.iter().filter(|node| node.live && node.node != status.node);
-    let replies = join_all(others.map(|node| client.status_of(&node.address))).await;
-    let replies = replies.into_iter().flatten().filter(|of| of.cluster_id == status.cluster_id);
-    if let Some(health) = replies.filter_map(|reply| reply.health).find(is_complete) {
-        status.health = Some(health);
-    }
-    Ok(status)
 }
 
 /// Returns the status of a node in `--region` if `--to` lists several nodes, and otherwise `first`: a single
@@ -141,12 +122,6 @@ async fn in_region(
     Ok(first)
 }
 
-/// Whether the cluster is healthy. A node of an earlier release reports only unreachable nodes and missing
-/// replicas.
-pub(crate) fn is_healthy(health: &ClusterHealth) -> bool {
-    health.healthy.unwrap_or(health.silent_nodes.is_empty() && health.under_replicated.is_empty())
-}
-
 /// One line with the verdict and the problems, then a line for each piece of advice.
 fn health(status: &StatusReply) -> String {
     let Some(health) = &status.health else {
@@ -160,14 +135,8 @@ fn health(status: &StatusReply) -> String {
     };
     let (nodes, ranges) =
         (count(health.nodes.into(), "node"), count(health.ranges.into(), "range"));
-    if is_healthy(health) {
+    if health.healthy() {
         return format!("healthy: {nodes}, {ranges}");
-    }
-    if health.healthy.is_none() {
-        let (silent, lacking) = (health.silent_nodes.len(), health.under_replicated.len());
-        return format!(
-            "NOT HEALTHY: {silent} of {nodes} unreachable; {lacking} of {ranges} lack replicas"
-        );
     }
     let advice: String = health.advice.iter().flat_map(|line| ["\n", line]).collect();
     format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
@@ -280,7 +249,7 @@ pub fn status_json(status: &StatusReply) -> Json {
         "snapshots_sent": status.snapshots_sent,
         "snapshots_installed": status.snapshots_installed,
         "health": status.health.as_ref().map(|health| json!({
-            "healthy": is_healthy(health),
+            "healthy": health.healthy(),
             "nodes": health.nodes,
             "ranges": health.ranges,
             "silent_nodes": health.silent_nodes,
@@ -312,14 +281,9 @@ mod tests {
                 status_text(&StatusReply { health: Some(health.clone()), ..Default::default() });
             text.split("\n\n").next().unwrap().to_owned()
         };
-        let mut health = ClusterHealth { nodes: 3, ranges: 12, ..Default::default() };
+        let mut health =
+            ClusterHealth { healthy: Some(true), nodes: 3, ranges: 12, ..Default::default() };
         assert_eq!(head(&health), "healthy: 3 nodes, 12 ranges");
-        let of_older_node =
-            ClusterHealth { silent_nodes: vec![3], under_replicated: vec![1, 2], ..health.clone() };
-        assert_eq!(
-            head(&of_older_node),
-            "NOT HEALTHY: 1 of 3 nodes unreachable; 2 of 12 ranges lack replicas"
-        );
         health.healthy = Some(false);
         health.problems = vec!["n3 is stopping".into(), "r2 has no leader".into()];
         health.advice = vec!["Wait.".into()];
@@ -330,7 +294,13 @@ mod tests {
     fn status_shows_which_node_sheds_load_and_why() {
         let (cause, description) = ("in_flight".into(), "it is full".into());
         let shedding = vec![Shedding { node: 2, cause, description, requests: 7, delayed: 0 }];
-        let health = ClusterHealth { nodes: 3, ranges: 2, shedding, ..Default::default() };
+        let health = ClusterHealth {
+            healthy: Some(true),
+            nodes: 3,
+            ranges: 2,
+            shedding,
+            ..Default::default()
+        };
         let status = StatusReply { health: Some(health), ..Default::default() };
         let line = "2 ranges\nn2 sheds load, because it is full (in_flight: 7 requests shed)\n\n";
         assert!(status_text(&status).contains(line), "{}", status_text(&status));

@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -36,17 +35,11 @@ const CONTEXT_SIBLINGS_MAX: usize = 1000;
 pub(crate) struct Writer {
     keyspace: Keyspace,
     parts: Semaphore,
-    /// Whether the cluster has rejected an edit because its upgrade is not finished.
-    lacks_edits: AtomicBool,
 }
 
 impl Writer {
     pub(crate) fn new(keyspace: Keyspace) -> Self {
-        Self {
-            keyspace,
-            parts: Semaphore::new(PARTS_IN_FLIGHT),
-            lacks_edits: AtomicBool::new(false),
-        }
+        Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT) }
     }
 
     /// Sets the row's key to its value and its expiry.
@@ -167,11 +160,11 @@ impl RowWriter<'_> {
         self.all(wanted.into_iter().map(put).collect(), 0).await
     }
 
-    /// Applies changes of elements or fields in few writes. After a rejected edit, it sends the rest one by one: the
-    /// cluster may be too old for edits, or only some changes may be invalid.
+    /// Applies changes of elements or fields in few writes. After a rejected edit, it sends the rest one by one,
+    /// because only some changes may be invalid.
     async fn edit(&self, key: &Bytes, mut changes: Vec<Operation>) -> Result<(), Error> {
-        let (lacks_edits, mut applied) = (&self.writer.lacks_edits, 0);
-        while changes.len() - applied > 1 && !lacks_edits.load(Ordering::Relaxed) {
+        let mut applied = 0;
+        while changes.len() - applied > 1 {
             let next = first_edit(&changes[applied..]);
             let _part = self.writer.parts.acquire().await.expect("the semaphore is never closed");
             let Err(error) = self.keyspace().edit(key, edits::combine(next)).await else {
@@ -179,7 +172,6 @@ impl RowWriter<'_> {
                 continue;
             };
             match (error.reason, error.may_have_applied()) {
-                (Reason::NotEnabled, false) => lacks_edits.store(true, Ordering::Relaxed),
                 (Reason::ValueTooLarge | Reason::ArgumentInvalid, false) => break,
                 _ => return Err(with_progress(error, applied, changes.len())),
             }

@@ -7,7 +7,6 @@
 //! | `.moment` | the chosen moment |
 //! | the name of each restored keyspace | its [`State`] |
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -39,8 +38,6 @@ pub(super) struct State {
     pub(super) keyspace_id: u32,
     /// The number of files that have been replayed.
     pub(super) files: usize,
-    /// The keys whose values are too large to be written whole.
-    pub(super) incomplete: BTreeSet<Vec<u8>>,
     #[serde(default)]
     pub(super) saturated: Saturated,
 }
@@ -48,7 +45,6 @@ pub(super) struct State {
 impl State {
     /// Forgets the faults of the keys that a later file replaces.
     pub(super) fn forget(&mut self, is_replaced: impl Fn(&[u8]) -> bool) {
-        self.incomplete.retain(|key| !is_replaced(key));
         self.saturated.keys.retain(|key| !is_replaced(key));
     }
 }

@@ -13,7 +13,6 @@ use latitude_client::{Client, Level, Reason, Scan};
 use super::job::{Job, State};
 use crate::failure::Failure;
 use crate::message::printable;
-use crate::units::ByteCount;
 
 const VALUE_LEN_MAX: u32 = 8 << 20;
 const NO_PREFERENCE: &str = "none";
@@ -67,7 +66,7 @@ pub(super) async fn check(
     })
 }
 
-/// Checks the settings with the cluster. Omits a preference or a size limit that it rejects, and adds a warning.
+/// Checks the settings with the cluster. Omits a preference that it rejects, and adds a warning.
 pub(super) async fn adapt(
     client: &Client,
     wanted: &mut CreateKeyspaceRequest,
@@ -75,18 +74,15 @@ pub(super) async fn adapt(
 ) -> Result<(), latitude_client::Error> {
     // If another setting has caused the error, the next check fails too.
     while let Err(error) = client.admin().check_keyspace(wanted.clone()).await {
-        let omitted = match error.reason {
-            Reason::ArgumentInvalid if !["", NO_PREFERENCE].contains(&wanted.prefer.as_str()) => {
-                let region = std::mem::replace(&mut wanted.prefer, NO_PREFERENCE.into());
-                format!("--prefer {}, because it has no voter in that region", printable(&region))
-            }
-            Reason::NotEnabled if wanted.max_size_bytes != 0 => {
-                let limit = ByteCount(std::mem::take(&mut wanted.max_size_bytes));
-                format!("--max-size {limit}, because {}", error.message)
-            }
-            _ => return Err(error),
-        };
-        warnings.push(format!("the keyspace {:?} is restored without {omitted}", wanted.name));
+        if error.reason != Reason::ArgumentInvalid || ["", NO_PREFERENCE].contains(&&*wanted.prefer)
+        {
+            return Err(error);
+        }
+        let region = printable(&std::mem::replace(&mut wanted.prefer, NO_PREFERENCE.into()));
+        warnings.push(format!(
+            "the keyspace {:?} is restored without --prefer {region}, because it has no voter in that region",
+            wanted.name
+        ));
     }
     Ok(())
 }
@@ -138,7 +134,7 @@ pub(super) async fn prepare(
         }
     };
     if !wanted.homes.is_empty() {
-        // A keyspace that existed, or that an older node has created, lacks them. No row may be written elsewhere.
+        // A keyspace that existed lacks them. No row may be written elsewhere.
         let known: Vec<_> =
             admin.homes(&wanted.name).await?.into_iter().filter_map(|status| status.home).collect();
         for home in wanted.homes.iter().filter(|home| !known.contains(home)) {

@@ -1,7 +1,7 @@
 //! Applies one data file to a keyspace. Applying it again gives the same result, so a restore continues at the start of
 //! the file in which it was killed.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,16 +10,14 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryFutureExt};
 use latitude_backup::{Change, Damage, Record};
 use latitude_client::wire::{self, CreateKeyspaceRequest};
-use latitude_client::{
-    Client, Error, Keyspace, Level, Operation, Reason, ReceiptDetail, Scan, Timestamp,
-};
+use latitude_client::{Client, Error, Keyspace, Level, Reason, ReceiptDetail, Scan, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::job::State;
 use super::load;
 use crate::commands::import::window::Window;
 use crate::commands::import::write::{Writer, time_until};
-use crate::failure::{Failure, is_keyspace_full};
+use crate::failure::Failure;
 use crate::rows::{Row, Value, ValueType};
 
 /// How long a node may take to learn a keyspace's new value limit.
@@ -29,8 +27,6 @@ const SETTINGS_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Replay {
     keyspace: Keyspace,
     writer: Writer,
-    /// Whether the cluster has rejected a load because its upgrade is not finished.
-    lacks_loads: Cell<bool>,
     /// It outlives a file, so that the next one starts at full speed.
     window: RefCell<Window>,
     value_type: ValueType,
@@ -87,16 +83,7 @@ impl Replay {
         };
         let writer = Writer::new(keyspace.clone());
         let window = RefCell::new(Window::new(None, value_type));
-        Self {
-            keyspace,
-            writer,
-            lacks_loads: Cell::new(false),
-            window,
-            value_type,
-            moment,
-            no_expiry,
-            may_have_expiry: false,
-        }
+        Self { keyspace, writer, window, value_type, moment, no_expiry, may_have_expiry: false }
     }
 
     /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `state` gets the
@@ -128,7 +115,7 @@ impl Replay {
                 next = page.next;
             }
         }
-        let (mut expired, incomplete) = (0, &RefCell::new(&mut state.incomplete));
+        let mut expired = 0;
         let writes = last.into_values().map(|record| {
             let expires_at = record.expires_at.filter(|_| !self.no_expiry);
             let has_expired = expires_at.is_some_and(|at| time_until(at).is_zero());
@@ -146,15 +133,7 @@ impl Replay {
                 let problem = "has a value that does not fit its keyspace's type".into();
                 let damage = || latitude_backup::Error::from(Damage { file: file.into(), problem });
                 let value = value_of(record, self.value_type).ok_or_else(damage)?;
-                match self.put(Row { key: key.clone(), value, expires_at }).await {
-                    Err(error)
-                        if error.reason == Reason::ValueTooLarge && !is_keyspace_full(&error) =>
-                    {
-                        incomplete.borrow_mut().insert(key.into());
-                        Ok(())
-                    }
-                    result => Ok(result?),
-                }
+                Ok(self.put(Row { key, value, expires_at }).await?)
             })
         });
         Box::pin(self.all(writes, on_row)).await?;
@@ -199,53 +178,16 @@ impl Replay {
                 {
                     sleep(SETTINGS_DELAY / 20).await;
                 }
-                Err(error) if error.reason == Reason::ValueTooLarge && self.lacks_loads.get() => {
-                    return self.put_largest_last(row).await.unwrap_or(Err(error));
-                }
                 result => return result,
             }
         }
     }
 
     async fn write(&self, row: &Row) -> Result<(), Error> {
-        let parts = load::parts(&row.value);
-        if !parts.is_empty() && !self.lacks_loads.get() {
-            match Box::pin(load::write(&self.keyspace, row, &parts)).await {
-                Err(error) if error.reason == Reason::NotEnabled => self.lacks_loads.set(true),
-                result => return result,
-            }
+        match &load::parts(&row.value)[..] {
+            [] => self.writer.write(row.clone()).await,
+            parts => Box::pin(load::write(&self.keyspace, row, parts)).await,
         }
-        self.writer.write(row.clone()).await
-    }
-
-    /// A collection accepts a part of any size until it has exceeded its limit. Returns `None` for other types.
-    async fn put_largest_last(&self, mut row: Row) -> Option<Result<(), Error>> {
-        fn take_largest<T>(parts: &mut Vec<T>, len: impl Fn(&T) -> usize) -> Option<T> {
-            let index = (0..parts.len()).max_by_key(|index| len(&parts[*index]))?;
-            Some(parts.remove(index))
-        }
-        let last = match &mut row.value {
-            Value::Set(elements) => {
-                Operation::set_add(&row.key, take_largest(elements, Bytes::len)?)
-            }
-            Value::Siblings(values) => Operation::put(&row.key, take_largest(values, Bytes::len)?),
-            Value::Map(fields) => {
-                let (field, value) =
-                    take_largest(fields, |(field, value)| field.len() + value.len())?;
-                Operation::map_put(&row.key, field, value)
-            }
-            _ => return None,
-        };
-        let write = async {
-            self.delete(row.key.clone()).await?;
-            self.writer.write(row).await?;
-            self.keyspace
-                .batch(vec![last])
-                .await
-                .into_iter()
-                .try_for_each(|answer| answer.map(drop))
-        };
-        Some(write.await)
     }
 
     async fn delete(&self, key: Bytes) -> Result<(), Error> {

@@ -11,7 +11,6 @@ use latitude_types::RangeId;
 use serde_json::Value as Json;
 
 use crate::commands::admin::moves::move_json;
-use crate::commands::admin::status::is_healthy;
 use crate::output::grid::Column::{Extra, Number, Text};
 use crate::output::grid::{Grid, cut};
 use crate::output::human::{count, node, number, size, span};
@@ -66,7 +65,7 @@ pub(super) fn top(
 /// A view as JSON.
 pub(super) fn top_json(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> Json {
     let mut all = load_json(load);
-    all["healthy"] = is_healthy(health).into();
+    all["healthy"] = health.healthy().into();
     all["problems"] = health.problems.clone().into();
     all["without_quorum"] = health.without_quorum.len().into();
     all["moves"] = moves.moves.iter().map(move_json).collect();
@@ -86,7 +85,7 @@ fn summary(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> 
     parts.push(format!("{} reads/s, {} writes/s", number(reads), number(writes)));
     parts.push(count(moves.moves.len() as u64, "move"));
     parts.extend(moves.paused.then(|| "rebalancer paused".into()));
-    format!("{}: {}", if is_healthy(health) { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
+    format!("{}: {}", if health.healthy() { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
 }
 
 /// Stacks tables vertically, each after an empty line. Removes rows from the longest tables until all fit.
