@@ -33,8 +33,8 @@ pub fn check_head(head: &Parts) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that a request comes directly from this machine. An older release served only probes and metrics over
-/// HTTP/1.1, so a proxy for those must not open the data after an upgrade.
+/// Checks that a request comes directly from this machine. Probes and metrics use the same port, and a proxy for
+/// those must not expose the data.
 ///
 /// # Errors
 /// If `remote` is not a loopback address, or if a proxy has added a header.

@@ -26,7 +26,7 @@ pub struct Expire {
     /// The keys.
     pub keys: Vec<Key>,
     /// The origins that need not be folded first, because their replicas were replaced. If there are any, they follow
-    /// the keys in the entry, which needs feature level 6.
+    /// the keys in the entry.
     #[serde(skip)]
     pub replaced: Vec<NodeId>,
 }
@@ -109,7 +109,7 @@ pub enum Precondition {
     /// The key exists, and its last change has this commit timestamp. Unlike a version, that also detects a late
     /// write to a counter or a set.
     Changed(Timestamp),
-    /// No key of a span has changed, appeared or gone since a scan. Only in a step, from feature level 7 on.
+    /// No key of a span has changed, appeared or gone since a scan. Only in a step.
     Unchanged {
         /// The keys, present or not.
         span: KeySpan,

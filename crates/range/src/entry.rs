@@ -51,7 +51,7 @@ pub enum EntryKind {
     KeepingSweep = 16,
     /// Raises the range's feature level.
     RaiseLevel = 17,
-    /// From here on, a fold that wins a register replaces its dependencies. Since feature level 9.
+    /// From here on, a fold that wins a register replaces its dependencies.
     ReplaceDeps = 18,
 }
 

@@ -26,9 +26,9 @@ pub(crate) const TOUCHED: u16 = 20;
 pub(crate) const STEP: u16 = 21;
 /// In a finished row that a reader has merged with deltas: its last change, as 8 big-endian bytes. Never stored.
 pub(crate) const CHANGED: u16 = 22;
-/// In an operation: the tag of a request that claims its client id, as 8 big-endian bytes. Since feature level 7.
+/// In an operation: the tag of a request that claims its client id, as 8 big-endian bytes.
 pub(crate) const CLAIM: u16 = 23;
-/// In an operation with a Commit or a Prepare: a [`SpanReport`]. Since feature level 8.
+/// In an operation with a Commit or a Prepare: a [`SpanReport`].
 pub(crate) const SPAN_REPORT: u16 = 24;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each replica keeps its own record, outside of the base. A wrong record can only delay a sweep or cause a
-//! needless pass, so replicas of older versions need none.
+//! needless pass.
 
 use latitude_types::{CommitTimestamp, Generation, Key, KeySpan, OriginTimestamps, Timestamp};
 use serde::{Deserialize, Serialize};

@@ -92,7 +92,7 @@ pub struct Position {
     pub cluster: ClusterIdentity,
     /// The watched keyspace.
     pub keyspace: KeyspaceId,
-    /// Whether the encoding includes the unfolded deltas. Nodes below feature level 6 cannot decode that.
+    /// Whether the encoding includes the unfolded deltas.
     pub encodes_unfolded: bool,
     span: KeySpan,
     /// Each entry holds up to the next one. The first is at the start of the span, and neighbours differ.
@@ -232,8 +232,7 @@ impl Position {
         seal(&[version], &(self.cluster, self.keyspace, &self.span, marks))
     }
 
-    /// Encodes the whole position in fewer bytes if it has many marks. Nodes below feature level 7 cannot decode that,
-    /// and it takes no continuation.
+    /// Encodes the whole position in fewer bytes if it has many marks. That form takes no continuation.
     pub fn encode_compact(&self) -> Vec<u8> {
         let marks = compact::encode(&self.marks);
         seal(

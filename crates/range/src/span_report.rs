@@ -1,4 +1,4 @@
-//! The report of a leader's [walk](crate::span_walk), which a step carries from feature level 8 on. The order of its
+//! The report of a leader's [walk](crate::span_walk), which a step carries. The order of its
 //! fields is part of the stored format.
 
 use std::collections::{BTreeMap, BTreeSet};

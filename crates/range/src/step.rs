@@ -26,7 +26,7 @@ pub(crate) const EARLY_FINISH_TAG: u8 = 5;
 
 /// One step in one range. The range must have all of its keys and spans.
 ///
-/// Serde has the layout of feature level 6. The skipped fields are in the [suffix](Self::suffix).
+/// The fields that serde skips are in the [suffix](Self::suffix).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Checks and applies a whole transaction, without locks.
@@ -64,7 +64,7 @@ pub enum Step {
         spans: SpanSet,
     },
     /// Commits the prepared writes if the range has voted yes, because all other ranges have. Its operation has the
-    /// dependencies of their votes. Since feature level 8.
+    /// dependencies of their votes.
     EarlyFinish {
         /// All keys whose vote the sender lacks, and the first key of each such span.
         keys: Vec<Key>,
@@ -104,7 +104,7 @@ pub struct Attempt {
     pub incarnation: u32,
     /// The keys in all ranges.
     pub keys: Vec<(KeyspaceId, Key)>,
-    /// Unless it is the default, it follows the step or the record, which needs feature level 7.
+    /// Unless it is the default, it follows the step or the record.
     #[serde(skip)]
     pub reads: Reads,
 }

@@ -386,7 +386,7 @@ fn a_fold_that_wins_a_due_register_is_the_only_change_at_every_replica() {
     }
 }
 
-/// INV-9: older versions have applied the entries before the rule, or still do.
+/// INV-9: other replicas have applied the entries before the rule.
 #[test]
 fn a_fold_that_wins_adds_its_dependencies_before_the_rule_and_replaces_them_after_it() {
     let (mut pair, key) = (Pair::new(), &key(0));

@@ -92,7 +92,7 @@ fn a_fold_that_loses_or_repeats_the_winner_is_no_change() {
     }
 }
 
-/// INV-9: older versions have applied such entries, or still do.
+/// INV-9: stored logs have such entries, and a new range starts with these rules.
 #[test]
 fn a_fold_that_loses_sets_the_commit_timestamp_until_the_log_raises_the_level() {
     let mut log = Log::new(ValueType::Register);
