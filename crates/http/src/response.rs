@@ -271,9 +271,6 @@ fn unmet(result: &reply::Result) -> Option<(StatusCode, &'static str, &'static s
 }
 
 fn page(page: &v1::ScanResult, options: PageOptions) -> Response {
-    if let Err(error) = page.check_support(options.snapshot, options.report_marks) {
-        return failed(&error_to_pb(&error));
-    }
     let mark = |span: &v1::SpanMark| {
         let mut mark = json::object(&[("start", Some(&span.start)), ("end", span.end.as_ref())]);
         mark["mark"] = json::timestamp(span.mark).into();
