@@ -13,7 +13,7 @@
 //! lease. `Group::trusts_leader` rejects pre-votes in Raft's place, as it does after a [quiet](crate::quiet) period.
 //!
 //! A follower that rejects a shared heartbeat gets Raft's own heartbeats, read probes and commit notices, until it
-//! accepts one. That covers a higher vote, a stopped replica, and a node of an older version.
+//! accepts one. That covers a higher vote and a stopped replica.
 
 pub(crate) mod outbox;
 
@@ -31,7 +31,7 @@ use crate::registry::Registry;
 use crate::types::{LogId, Vote};
 use crate::wire;
 
-/// Shared heartbeats are addressed to this range, which does not exist. A node of an older version replies so.
+/// Shared heartbeats are addressed to this range, which does not exist.
 pub(crate) const ALL_RANGES: RangeId = RangeId(0);
 
 /// The heartbeat of one range. A message is a list of them, and its reply has one bool for each.

@@ -224,7 +224,7 @@ impl Group {
     }
 
     /// Makes this leader quiet, unless it has work left or was used after `used`. The future collects the
-    /// members' replies, and wakes the leader if one does not agree. A node of an older version never agrees.
+    /// members' replies, and wakes the leader if one does not agree.
     pub(crate) fn begin_quiet(&self, used: Instant) -> Option<impl Future<Output = ()> + use<>> {
         let status = self.status();
         let token =

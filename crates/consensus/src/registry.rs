@@ -322,7 +322,6 @@ mod tests {
         wire::decode(&reply.await.unwrap()).unwrap()
     }
 
-    /// A deposed leader of an older version can send this.
     #[tokio::test(start_paused = true)]
     async fn an_append_with_the_commit_index_of_a_later_leader_commits_nothing() {
         let group = follower().await;

@@ -76,15 +76,15 @@ pub(crate) enum Request {
     PreVote(VoteBody),
     TransferLeader { from: Vote, to: ReplicaId, last: Option<LogId> },
     Snapshot(SnapshotPart),
-    // The leader sends no more heartbeats. Older versions cannot decode this request and the next two.
+    // The leader sends no more heartbeats.
     Quiet { vote: Vote, last_index: u64 },
     // Ends the receiver's quiet period.
     Wake,
     // Checks whether the receiver is still the leader, without waking it.
     Leads { vote: Vote },
-    // Requests the first entry that the receiver may still need, without waking it. Since feature level 6.
+    // Requests the first entry that the receiver may still need, without waking it.
     Position,
-    // Requests offers for the sender's replica. Since feature level 6, like the next one.
+    // Requests offers for the sender's replica.
     SendOffers { generation: Generation },
     // The entry is committed once the receiver has synced it.
     Offer { last: LogId, holders: Vec<NodeId> },
@@ -110,7 +110,7 @@ pub(crate) enum Part {
     /// The beginning of the encoded rows of a chunk that is too long for a message, and its CRC-32C. More
     /// pieces may follow, and then the chunk with the rest.
     Piece { seq: u32, crc: u32, bytes: Bytes },
-    /// An encoded chunk or piece as one zstd frame. Older versions cannot decode it.
+    /// An encoded chunk or piece as one zstd frame.
     Compressed(Bytes),
 }
 
@@ -225,7 +225,7 @@ pub(crate) enum AppendReply {
     /// No version sends this.
     PartialSuccess(Option<LogId>),
     Conflict {
-        /// Some entries of the follower's log, up to its last one. Older versions neither send nor read these bytes.
+        /// Some entries of the follower's log, up to its last one.
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "trailing_hint")]
         hint: Option<Vec<LogId>>,
     },

@@ -233,7 +233,7 @@ async fn a_lease_needs_no_message_and_ends_with_the_acknowledgements() {
     assert_eq!(cluster.group(1).leadership().token, Some(token), "it still thinks that it leads");
 }
 
-/// Node 3 promises no lease and does not know that node 2 does, like a node of an older version. It campaigns itself,
+/// Node 3 promises no lease and does not know that node 2 does. It campaigns itself,
 /// or makes node 2 campaign if its own log is shorter.
 #[tokio::test(start_paused = true)]
 async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {

@@ -29,8 +29,8 @@ const VERSION: u8 = 1;
 /// code.
 const CHECKSUM: u8 = 0;
 const TAG_LEN: usize = 1 + 16;
-/// The floor of a keyspace is encoded as an entry of the range with this id plus the keyspace's. So older SDKs can read
-/// it, and older nodes count it for all ranges, as they do with every unknown range (pitfall B11).
+/// The floor of a keyspace is encoded as an entry of the range with this id plus the keyspace's. That is part of the
+/// stored format.
 const KEYSPACE_FLOORS: u64 = u64::MAX - u32::MAX as u64;
 /// More entries and floors than any valid token has. It bounds the time to decode a forged one.
 const LOG_ITEMS_MAX: u64 = 600;

@@ -12,10 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
+use latitude_types::{Generation, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use crate::format::{CHANGES_LEVEL, META_LEVEL};
 use crate::{Directory, NodeRecord, NodeState, RangeRecord};
 
 /// The voters and learners of a range.
@@ -68,14 +67,6 @@ impl Members<'_> {
 /// Why a change of a record is not allowed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// A node runs a version that could not read the changed record.
-    #[error(
-        "a node of the cluster runs a version that cannot read it (feature level {0}): upgrade that node first"
-    )]
-    OldNode(u32),
-    /// The feature level of a node is not known.
-    #[error("a node of the cluster has not reported its version yet: start it, or retry later")]
-    VersionUnknown,
     /// Only one change of the replicas can be in progress.
     #[error("a change of the range's replicas is in progress: wait for it, or cancel it")]
     InProgress,
@@ -106,14 +97,6 @@ pub enum ChangeError {
     /// A node must be leaving before it can retire.
     #[error("{0} is not leaving")]
     NotLeaving(NodeId),
-}
-
-fn check_level(level: u32, needed: u32) -> Result<(), ChangeError> {
-    match level {
-        0 => Err(ChangeError::VersionUnknown),
-        _ if level < needed => Err(ChangeError::OldNode(level)),
-        _ => Ok(()),
-    }
 }
 
 impl RangeRecord {
@@ -156,15 +139,7 @@ impl RangeRecord {
 
     /// Begins a change to the replicas in `next`. At most one of them may be new, and it must have the [next
     /// generation](Self::next_generation). The new replica may replace a damaged one on the same node.
-    ///
-    /// `level` is the lowest feature level of the cluster's nodes.
-    pub fn begin(
-        &self,
-        next: Placement,
-        nodes: &Directory,
-        level: u32,
-    ) -> Result<Self, ChangeError> {
-        self.check_level(level)?;
+    pub fn begin(&self, next: Placement, nodes: &Directory) -> Result<Self, ChangeError> {
         if self.next().is_some() {
             return Err(ChangeError::InProgress);
         }
@@ -173,11 +148,6 @@ impl RangeRecord {
         record.change.taken = self.next_generation();
         record.change.next = Some(next);
         Ok(record.normalized())
-    }
-
-    /// An older node could not read the record, or would miss that the meta range has moved.
-    fn check_level(&self, level: u32) -> Result<(), ChangeError> {
-        check_level(level, if self.id == RangeId::META { META_LEVEL } else { CHANGES_LEVEL })
     }
 
     fn check_next(&self, next: &Placement, nodes: &Directory) -> Result<(), ChangeError> {
@@ -254,11 +224,8 @@ impl RangeRecord {
         Ok(record)
     }
 
-    /// Makes the voter on `node` the preferred leader. See [`begin`](Self::begin) for `level`.
-    pub fn prefer(&self, node: NodeId, level: u32) -> Result<Self, ChangeError> {
-        if self.id == RangeId::META {
-            self.check_level(level)?;
-        }
+    /// Makes the voter on `node` the preferred leader.
+    pub fn prefer(&self, node: NodeId) -> Result<Self, ChangeError> {
         if self.next().is_some() {
             return Err(ChangeError::InProgress);
         }
@@ -309,10 +276,8 @@ impl RangeRecord {
 }
 
 impl NodeRecord {
-    /// Starts to decommission the node: its replicas move to other nodes. `level` is the lowest feature level
-    /// of the cluster's nodes.
-    pub fn leave(&self, level: u32) -> Result<Self, ChangeError> {
-        check_level(level, CHANGES_LEVEL)?;
+    /// Starts to decommission the node: its replicas move to other nodes.
+    pub fn leave(&self) -> Result<Self, ChangeError> {
         self.with_state(NodeState::Leaving)
     }
 
@@ -332,11 +297,10 @@ impl NodeRecord {
         }
     }
 
-    /// Marks a node as permanently lost with its replicas. It must never run again. See
-    /// [`leave`](Self::leave) for `level`.
-    pub fn forget(&self, level: u32) -> Result<Self, ChangeError> {
-        check_level(level, CHANGES_LEVEL)?;
-        Ok(Self { state: NodeState::Gone, ..self.clone() })
+    /// Marks a node as permanently lost with its replicas. It must never run again.
+    #[must_use]
+    pub fn forget(&self) -> Self {
+        Self { state: NodeState::Gone, ..self.clone() }
     }
 
     fn with_state(&self, state: NodeState) -> Result<Self, ChangeError> {

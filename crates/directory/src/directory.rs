@@ -5,14 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{
-    Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId, Timestamp,
-};
+use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 
 use crate::backups::BackupRecord;
-use crate::format::{
-    EXPIRY_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL, RELEASE_0_6_LEVEL, RETRIES_LEVEL,
-};
+use crate::format::LEVEL_MIN;
 use crate::homes::HomeIndex;
 use crate::moves::Move;
 use crate::options::KeyspaceOptions;
@@ -36,8 +32,8 @@ pub struct Directory {
     created: BTreeMap<RangeId, (KeySpan, Epoch)>,
     /// Whether the meta range stores its own record. It does after its first change.
     has_meta_row: bool,
-    /// The highest feature level that has a marker row.
-    enabled_level: u32,
+    /// The highest feature level that has a marker row, from [`LEVEL_MIN`] on.
+    marked_level: Option<u32>,
     /// The keyspaces that allow compression between nodes.
     compressed: BTreeSet<KeyspaceId>,
     /// All other rows, undecoded.
@@ -58,6 +54,12 @@ pub enum DirectoryError {
     /// A row has an unknown key prefix.
     #[error("the meta range holds a row {0} of unknown kind")]
     Unknown(String),
+}
+
+fn is_marker(row: &[u8]) -> bool {
+    let of_levels = key::LEVEL_MARKERS.map(|(_, marker)| marker);
+    let mut markers = of_levels.into_iter().chain(key::EARLIER_MARKERS).chain([key::SPLITS]);
+    markers.any(|marker| marker.as_bytes() == row)
 }
 
 impl Directory {
@@ -90,18 +92,7 @@ impl Directory {
             } else if starts(key::RANGE) {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
-            } else if starts(key::NEXT)
-                || [
-                    key::SPLITS,
-                    key::EXPIRY,
-                    key::REGIONS,
-                    key::RETRIES,
-                    key::RELEASE_0_5,
-                    key::RELEASE_0_6,
-                ]
-                .map(str::as_bytes)
-                .contains(&row)
-            {
+            } else if starts(key::NEXT) || is_marker(row) {
                 // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
                     if let Ok(user) = User::decode(value) {
@@ -117,16 +108,10 @@ impl Directory {
             }
         }
         directory.read_options();
-        directory.enabled_level = [
-            (RELEASE_0_6_LEVEL, key::RELEASE_0_6),
-            (RELEASE_0_5_LEVEL, key::RELEASE_0_5),
-            (RETRIES_LEVEL, key::RETRIES),
-            (REGIONS_LEVEL, key::REGIONS),
-            (EXPIRY_LEVEL, key::EXPIRY),
-        ]
-        .into_iter()
-        .find(|(_, marker)| directory.other_rows.contains_key(marker.as_bytes()))
-        .map_or(0, |(level, _)| level);
+        let mut markers = key::LEVEL_MARKERS.into_iter();
+        directory.marked_level = markers
+            .rfind(|(_, marker)| directory.other_rows.contains_key(marker.as_bytes()))
+            .map(|(level, _)| level);
         let meta_row = ranges.remove(&RangeId::META);
         directory.has_meta_row = meta_row.is_some();
         directory.add_range(meta_row.unwrap_or(meta));
@@ -215,24 +200,18 @@ impl Directory {
 
     /// Whether nodes may compress a keyspace's data for each other. Never for the meta range or an unknown keyspace.
     pub fn compresses(&self, keyspace: KeyspaceId) -> bool {
-        self.enabled_level >= REGIONS_LEVEL && self.compressed.contains(&keyspace)
+        self.compressed.contains(&keyspace)
     }
 
-    /// Whether TTLs, locks, transactions and groups are enabled.
-    pub fn has_expiry(&self) -> bool {
-        self.enabled_level >= EXPIRY_LEVEL
-    }
-
-    /// The highest feature level that a marker row has enabled, or 0 below [`EXPIRY_LEVEL`]. No node of a
-    /// lower level can run in the cluster. Only a recovery can lower it.
+    /// The feature level of the cluster: at least [`LEVEL_MIN`], also without a marker row. No node of a lower level
+    /// can run in the cluster. Only a recovery can lower it.
     pub fn enabled_level(&self) -> u32 {
-        self.enabled_level
+        self.marked_level.unwrap_or(LEVEL_MIN)
     }
 
-    /// The birth from which an `Idempotency-Key` gets the ids of [`RETRIES_LEVEL`], if that level is enabled.
-    pub fn retries_since(&self) -> Option<Timestamp> {
-        let markers = [key::retries(), key::release_0_5(), key::release_0_6()];
-        markers.iter().find_map(|marker| self.text_row(marker))?.parse().ok().map(Timestamp)
+    /// Whether a marker row makes the releases below [`LEVEL_MIN`] reject this directory.
+    pub fn has_level_marker(&self) -> bool {
+        self.marked_level.is_some()
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -283,11 +262,6 @@ impl Directory {
     /// The highest node id, including those of nodes that are gone.
     pub fn last_node(&self) -> Option<NodeId> {
         self.nodes.keys().next_back().copied()
-    }
-
-    /// The feature level that every node is known to have reached, or 0 if it is unknown.
-    pub fn level(&self) -> u32 {
-        self.text_row(&key::level()).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     /// Whether an operator has paused the rebalancer.
@@ -560,7 +534,10 @@ mod tests {
     /// A node without a replica of the meta range sends its directory to other nodes in this form.
     #[test]
     fn a_directory_round_trips_through_rows() {
-        let mut records = vec![(key::level(), b"3".to_vec()), (key::paused(), b"true".to_vec())];
+        let mut records = vec![
+            (Key::new(b"next/level").unwrap(), b"3".to_vec()),
+            (key::paused(), b"true".to_vec()),
+        ];
         let sample = sample();
         let again = |directory: &Directory| {
             let rows = directory.rows();
@@ -575,7 +552,7 @@ mod tests {
         let moved = directory(&records);
         assert_eq!(again(&moved), moved);
         assert_eq!(**moved.range(RangeId::META).unwrap(), meta);
-        assert_eq!((moved.level(), moved.is_paused()), (3, true));
+        assert!(moved.is_paused());
         assert!(moved.stored(&meta).is_some() && sample.stored(&meta).is_none());
     }
 
@@ -585,39 +562,23 @@ mod tests {
         let enabled = |markers: &[&str]| {
             let rows = markers.iter().map(|marker| (marker.as_bytes(), b"true".as_slice()));
             let directory = Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap();
-            (directory.enabled_level(), directory.has_expiry())
+            (directory.enabled_level(), directory.has_level_marker())
         };
-        assert_eq!(enabled(&[]), (0, false));
-        assert_eq!(enabled(&["feature/expiry"]), (5, true));
-        assert_eq!(enabled(&["feature/regions"]), (6, true));
-        assert_eq!(enabled(&["feature/expiry", "feature/regions"]), (6, true));
-        assert_eq!(enabled(&["feature/retries"]), (7, true));
-        assert_eq!(enabled(&["feature/regions", "feature/retries"]), (7, true));
-        assert_eq!(enabled(&["feature/0.5"]), (8, true));
-        assert_eq!(enabled(&["feature/0.5", "feature/retries"]), (8, true));
-        assert_eq!(enabled(&["feature/0.6"]), (9, true));
+        assert_eq!(enabled(&[]), (9, false));
+        let earlier = ["feature/expiry", "feature/regions", "feature/retries", "feature/0.5"];
+        assert_eq!(enabled(&earlier), (9, false));
         assert_eq!(enabled(&["feature/0.5", "feature/0.6"]), (9, true));
-    }
-
-    /// A later time would change the ids of HTTP writes that may be retried.
-    #[test]
-    fn a_later_marker_does_not_replace_the_time_of_an_earlier_one() {
-        let retries_since = |rows: &[(&str, &str)]| {
-            let rows = rows.iter().map(|(marker, time)| (marker.as_bytes(), time.as_bytes()));
-            Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap().retries_since()
-        };
-        let rows = [("feature/0.6", "9012"), ("feature/0.5", "5678"), ("feature/retries", "1234")];
-        assert_eq!(retries_since(&rows[..1]), Some(Timestamp(9012)));
-        assert_eq!(retries_since(&rows[..2]), Some(Timestamp(5678)));
-        assert_eq!(retries_since(&rows), Some(Timestamp(1234)));
+        assert_eq!(enabled(&["feature/0.7"]), (10, true));
+        assert_eq!(enabled(&["feature/0.6", "feature/0.7"]), (10, true));
     }
 
     #[test]
-    fn the_marker_of_level_7_holds_a_time() {
-        let rows = [(b"feature/retries".as_slice(), b"1234".as_slice())];
-        let directory = Directory::from_rows(1, range(1, 1, b"", None, &[1]), rows).unwrap();
-        assert_eq!(directory.retries_since(), Some(Timestamp(1234)));
-        assert_eq!(Directory::default().retries_since(), None);
+    fn every_supported_level_has_a_marker() {
+        let markers = (LEVEL_MIN..=crate::LEVEL).map(key::level_marker);
+        let rows: Vec<_> = markers
+            .map(|(key, value)| format!("{} {value}", key.as_bytes().escape_ascii()))
+            .collect();
+        assert_eq!(rows, ["feature/0.6 0", "feature/0.7 0"]);
     }
 
     #[test]

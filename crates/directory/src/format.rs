@@ -5,10 +5,7 @@
 //! | 3 | ranges at rest, nodes that are up, keyspaces |
 //! | 4 | also the pending change of a range's replicas, and the state of a node |
 //!
-//! A record uses the lowest version that can represent it. So equal records have equal bytes, and nodes that
-//! know only version 3 can read the directory until a replica moves. They cannot read a directory with any
-//! version 4 record, so the change that writes the first one checks the cluster's feature level: see
-//! [`CHANGES_LEVEL`].
+//! A record uses the lowest version that can represent it, so equal records have equal bytes.
 
 use latitude_types::{Generation, KEY_LEN_MAX};
 use serde::Serialize;
@@ -20,38 +17,14 @@ use crate::record::{KeyspaceRecord, NodeRecord, NodeState, RangeRecord, RecordEr
 const REST: u8 = 3;
 const CHANGES: u8 = 4;
 
-/// The first feature level at which nodes read version 4 records.
-pub const CHANGES_LEVEL: u32 = 2;
+/// The feature level of the previous release, 0.6. This version always has its features, and refuses older peers.
+pub const LEVEL_MIN: u32 = 9;
 
-/// The first feature level at which nodes locate the meta range through its own record.
-pub const META_LEVEL: u32 = 3;
-
-/// The first feature level at which nodes apply splits.
-pub const SPLIT_LEVEL: u32 = 4;
-
-/// The first feature level at which nodes support TTLs, locks, watches and transactions.
-pub const EXPIRY_LEVEL: u32 = 5;
-
-/// The first feature level whose formats wait for `init` or `admin upgrade finish`, and not for a first use.
-pub const REGIONS_LEVEL: u32 = 6;
-
-/// The first feature level at which an `Idempotency-Key` is bound to all writes of its request.
-pub const RETRIES_LEVEL: u32 = 7;
-
-/// The first feature level with snapshots of spans, full pages, and scans in transactions.
-pub const SCANS_LEVEL: u32 = 7;
-
-/// The first feature level with compact watch positions, shared health surveys, and folds that a follower requests.
-pub const GROWTH_LEVEL: u32 = 7;
-
-/// The feature level of release 0.5. The members of a range follow the stream of a new replica before its admission.
-pub const RELEASE_0_5_LEVEL: u32 = 8;
-
-/// The feature level of release 0.6. Nodes push their suspicions, and three voters elect without comparing logs.
-pub const RELEASE_0_6_LEVEL: u32 = 9;
+/// The feature level of release 0.7. Its formats wait for `init` or `admin upgrade finish`.
+pub const RELEASE_0_7_LEVEL: u32 = 10;
 
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = RELEASE_0_6_LEVEL;
+pub const LEVEL: u32 = RELEASE_0_7_LEVEL;
 
 /// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
 /// own store holds some records without a version byte, which must keep the layout of version 3.
@@ -284,13 +257,13 @@ pub(crate) mod tests {
             voters: replicas(&[(1, 1), (2, 1), (5, 3)]),
             learners: replicas(&[(4, 2)]),
         };
-        let range = range().begin(next, &nodes(&[1, 2, 3, 4, 5]), CHANGES_LEVEL).unwrap();
+        let range = range().begin(next, &nodes(&[1, 2, 3, 4, 5])).unwrap();
         assert_eq!(
             hex::encode(range.encode()),
             "04070210016101016d03010102010301010402008080400001030101020105030104020000"
         );
         assert_eq!(RangeRecord::decode(&range.encode()), Ok(range));
-        let node = node().leave(CHANGES_LEVEL).unwrap();
+        let node = node().leave().unwrap();
         assert_eq!(
             hex::encode(node.encode()),
             "040307070707070707070707070707070707026575016103683a310102757303673a3201"
@@ -304,7 +277,7 @@ pub(crate) mod tests {
         let (range, node) = (range(), node());
         assert_eq!(postcard::to_stdvec(&range).unwrap(), range.encode()[1..]);
         assert_eq!(postcard::to_stdvec(&node).unwrap(), node.encode()[1..]);
-        assert!(postcard::to_stdvec(&node.leave(CHANGES_LEVEL).unwrap()).is_err());
+        assert!(postcard::to_stdvec(&node.leave().unwrap()).is_err());
     }
 
     #[test]

@@ -6,8 +6,8 @@ use latitude_types::{Generation, NodeId, RangeId};
 use crate::change::tests::{nodes, record, replicas};
 use crate::format::tests::{keyspace, node};
 use crate::{
-    CHANGES_LEVEL, Directory, DirectoryError, Ending, KeyspaceRecord, Move, NodeRecord, Placement,
-    RangeRecord, key,
+    Directory, DirectoryError, Ending, KeyspaceRecord, Move, NodeRecord, Placement, RangeRecord,
+    key,
 };
 
 fn moving() -> Move {
@@ -26,8 +26,8 @@ fn moving() -> Move {
 fn seeds() -> Vec<Vec<u8>> {
     let resting = record(&[(1, 1), (2, 1), (3, 1)]);
     let next = Placement { voters: replicas(&[(1, 1), (2, 1), (4, 2)]), learners: vec![] };
-    let changing = resting.begin(next, &nodes(&[1, 2, 3, 4]), CHANGES_LEVEL).unwrap();
-    let leaving = node().leave(CHANGES_LEVEL).unwrap();
+    let changing = resting.begin(next, &nodes(&[1, 2, 3, 4])).unwrap();
+    let leaving = node().leave().unwrap();
     vec![
         resting.encode(),
         changing.encode(),

@@ -7,12 +7,13 @@
 //!     range/‹id›       RangeRecord                node ─▶ address, region, zone
 //!     next/‹kind›      the next free id
 //!     next/node-of/‹store›   the node id assigned to a store, before the node's record is written
-//!     next/level, next/paused   the feature level of all nodes; whether the rebalancer is paused
+//!     next/paused      whether the rebalancer is paused
 //!     next/prefer/‹keyspace›, next/readers/‹keyspace›   the leader preference; whether learners follow readers
 //!     next/homes/‹keyspace›   the homes of key prefixes
 //!     next/user/‹name›, next/role/‹name›   users and roles
 //!     next/backup/‹place›   the progress of a backup
 //!     next/move/‹range›/‹generation›   the history of replica moves, for operators
+//!     feature/‹name›   markers, which make releases that do not know them reject the directory
 //! ```
 //!
 //! The records are ordinary registers of the keyspace [`KeyspaceId::META`]. They are written one at a time,
@@ -40,10 +41,7 @@ mod users;
 pub use backups::BackupRecord;
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
-pub use format::{
-    CHANGES_LEVEL, EXPIRY_LEVEL, GROWTH_LEVEL, LEVEL, META_LEVEL, REGIONS_LEVEL, RELEASE_0_5_LEVEL,
-    RELEASE_0_6_LEVEL, RETRIES_LEVEL, SCANS_LEVEL, SPLIT_LEVEL,
-};
+pub use format::{LEVEL, LEVEL_MIN, RELEASE_0_7_LEVEL};
 pub use homes::{Home, Homes, is_home_scope};
 pub use moves::{Ending, Move, Stage};
 pub use options::KeyspaceOptions;

@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
     use crate::change::tests::{nodes, record, replicas};
-    use crate::{CHANGES_LEVEL, Members, Placement};
+    use crate::{Members, Placement};
 
     fn of(record: &RangeRecord) -> Move {
         Move {
@@ -133,7 +133,7 @@ mod tests {
         let before = record(&[(1, 1), (2, 1), (3, 1)]);
         let next = Placement { voters: replicas(&[(1, 1), (2, 1), (4, 2)]), learners: vec![] };
         let (old, new) = (before.voters[2], next.voters[2]);
-        let moved = finish(&before.begin(next, &nodes(&[1, 2, 3, 4]), CHANGES_LEVEL).unwrap());
+        let moved = finish(&before.begin(next, &nodes(&[1, 2, 3, 4])).unwrap());
         assert!(moved.revert(new, old).is_err());
         let reverting = moved.revert(old, new).unwrap();
         assert_eq!((reverting.joining(), reverting.replica_on(old.node)), (None, Some(old)));
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(moving.stage(Some(&before)), Stage::Announced);
         let placement =
             Placement { voters: replicas(&[(1, 1), (2, 1), (4, 2)]), learners: Vec::new() };
-        let begun = before.begin(placement, &nodes(&[1, 2, 3, 4]), CHANGES_LEVEL).unwrap();
+        let begun = before.begin(placement, &nodes(&[1, 2, 3, 4])).unwrap();
         assert_eq!(moving.stage(Some(&begun)), Stage::Joining);
         let cancelled = begun.cancel().unwrap();
         assert_eq!(moving.stage(Some(&cancelled)), Stage::Ended(Ending::Cancelled));

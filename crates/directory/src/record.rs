@@ -44,50 +44,28 @@ pub mod key {
 
     pub(crate) const SPLITS: &str = "feature/splits";
 
-    /// The key of the marker row that precedes a cluster's first split. An older version would delete the
-    /// replicas of ranges created by a split. This row makes it reject the directory instead.
+    /// The key of the marker row that precedes a cluster's first split. Without it, no leader looks for
+    /// half-finished splits.
     pub fn splits() -> Key {
         make(SPLITS, "")
     }
 
-    pub(crate) const EXPIRY: &str = "feature/expiry";
+    /// The markers of releases 0.2 to 0.5. They have no effect, but the directories of those releases keep them.
+    pub(crate) const EARLIER_MARKERS: [&str; 4] =
+        ["feature/expiry", "feature/regions", "feature/retries", "feature/0.5"];
 
-    /// The key of the marker row that precedes a cluster's first TTL, lock, transaction or group. An older
-    /// version cannot read their log entries and rows. This row makes it reject the directory instead.
-    pub fn expiry() -> Key {
-        make(EXPIRY, "")
-    }
+    /// The marker of each feature level from [`crate::LEVEL_MIN`] on, in ascending order.
+    pub(crate) const LEVEL_MARKERS: [(u32, &str); 2] =
+        [(crate::LEVEL_MIN, "feature/0.6"), (crate::RELEASE_0_7_LEVEL, "feature/0.7")];
 
-    pub(crate) const REGIONS: &str = "feature/regions";
-
-    /// The key of the marker row that enables [`crate::REGIONS_LEVEL`] and [`crate::EXPIRY_LEVEL`]. An older
-    /// version rejects a directory with this row.
-    pub fn regions() -> Key {
-        make(REGIONS, "")
-    }
-
-    pub(crate) const RETRIES: &str = "feature/retries";
-
-    /// The key of the marker row that enables [`crate::RETRIES_LEVEL`] and the levels of [`regions`]. It holds
-    /// [`crate::Directory::retries_since`] as a decimal number. An older version rejects a directory with this row.
-    pub fn retries() -> Key {
-        make(RETRIES, "")
-    }
-
-    pub(crate) const RELEASE_0_5: &str = "feature/0.5";
-
-    /// The key of the marker row that enables [`crate::RELEASE_0_5_LEVEL`] and all lower levels. It holds a time like
-    /// [`retries`], which counts only without that row. An older version rejects a directory with this row.
-    pub fn release_0_5() -> Key {
-        make(RELEASE_0_5, "")
-    }
-
-    pub(crate) const RELEASE_0_6: &str = "feature/0.6";
-
-    /// The key of the marker row that enables [`crate::RELEASE_0_6_LEVEL`] and all lower levels. It holds a time like
-    /// [`retries`], which counts only without an earlier marker. An older version rejects a directory with this row.
-    pub fn release_0_6() -> Key {
-        make(RELEASE_0_6, "")
+    /// The key and the value of the marker row that enables a feature level and all lower ones. A release below that
+    /// level rejects a directory with this row. 0.6.0 parses the value of its marker as a time.
+    ///
+    /// # Panics
+    /// If this version does not support the level.
+    pub fn level_marker(level: u32) -> (Key, &'static str) {
+        let marker = LEVEL_MARKERS.iter().find(|(of, _)| *of == level);
+        (make(marker.expect("each supported level has a marker").1, ""), "0")
     }
 
     // The keys below share the prefix of the counters, because every version ignores unknown keys with that
@@ -96,11 +74,6 @@ pub mod key {
     /// The key of the node id that is assigned to a store.
     pub fn node_id_of(store: StoreId) -> Key {
         make(NEXT, &format!("node-of/{store}"))
-    }
-
-    /// The key of the feature level that every node has reached.
-    pub fn level() -> Key {
-        make(NEXT, "level")
     }
 
     /// The key of the flag that pauses the rebalancer.

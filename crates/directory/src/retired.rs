@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::change::tests::record;
     use crate::format::tests::{keyspace, node};
-    use crate::{KeyspaceRecord, KeyspaceState, LEVEL, NodeRecord};
+    use crate::{KeyspaceRecord, KeyspaceState, NodeRecord};
 
     const THINGS: KeyspaceId = KeyspaceId(16);
     const RANGE: RangeId = RangeId(7);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn gone(id: u32) -> (Key, Vec<u8>) {
-        let record = NodeRecord { id: NodeId(id), ..node() }.forget(LEVEL).unwrap();
+        let record = NodeRecord { id: NodeId(id), ..node() }.forget();
         (key::node(record.id), record.encode())
     }
 

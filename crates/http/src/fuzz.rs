@@ -4,7 +4,6 @@ use bytes::Bytes;
 use http::request::Parts;
 use latitude_kit::fuzz::fuzz;
 use latitude_rpc::COMMANDS_MAX;
-use latitude_types::Timestamp;
 
 use crate::{Call, check_head};
 
@@ -51,9 +50,7 @@ fn http_requests() {
     ];
     fuzz(seeds.map(|(head, body)| format!("{head}\n\n{body}")), |input| {
         let Some((head, body)) = request(input) else { return false };
-        match check_head(&head)
-            .and_then(|()| Call::parse(&head, body, "ada", Some(Timestamp::ZERO)))
-        {
+        match check_head(&head).and_then(|()| Call::parse(&head, body, "ada")) {
             Ok(Call::Commands(commands, _)) => {
                 assert!((1..=COMMANDS_MAX).contains(&commands.len()));
                 assert!(commands.iter().all(|command| command.operation.is_some()));

@@ -10,8 +10,8 @@
 //! A range forgets an id ten minutes after its birth, and refuses it from then on. So a key must contain a time.
 //! The birth of a local write is also its version: with the time of a slow clock, the write would lose to older ones.
 //!
-//! The user and the key give the client id, and a write's place in the request gives its sequence. From feature level 7
-//! on, the sequences begin at a *tag*, which is a hash of all writes of the request. A replica that knows one tag of a
+//! The user and the key give the client id, and a write's place in the request gives its sequence. The sequences
+//! begin at a *tag*, which is a hash of all writes of the request. A replica that knows one tag of a
 //! client id refuses all others. So a retry has either the ids of the first attempt, or no effect where that had any.
 
 use std::collections::BTreeMap;
@@ -41,15 +41,10 @@ pub fn issue_key(joined: &v1::Reply, random: u128) -> Response {
     response::with_json(StatusCode::OK, &json!({ "id": key }))
 }
 
-/// Gives each write an id. A key that was born before `tags_since` gets no tag.
+/// Gives each write an id.
 ///
 /// HAZARD: a retry may reach a node of another release, so every release must derive the same ids.
-pub(crate) fn assign(
-    commands: &mut [v1::Command],
-    header: &str,
-    user: &str,
-    tags_since: Option<Timestamp>,
-) -> Result<()> {
+pub(crate) fn assign(commands: &mut [v1::Command], header: &str, user: &str) -> Result<()> {
     let key = header.trim_matches('"');
     let issued = key.strip_prefix("id-").and_then(leading_number).map(Timestamp);
     let chosen = || Some(Timestamp::from_unix_ms(unix_ms(key)?.saturating_sub(CLOCK_LEAD_MS)));
@@ -61,14 +56,11 @@ pub(crate) fn assign(
              random characters, a UUIDv7, or the result of POST /v1/ids",
         )
     })?;
-    let is_level_7 = tags_since.is_some_and(|since| birth >= since);
-    // At level 6, the quotes are part of a key that the client has chosen.
-    let hashed = if is_level_7 || issued.is_some() { key } else { header };
-    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{hashed}"))[..16]);
+    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{key}"))[..16]);
     // The fingerprint of a single log write already covers its whole request.
     let is_commit = matches!(first.operation, Some(v1::command::Operation::Commit(_)));
     let is_one_log_write = writes.len() == 1 && (issued.is_none() || is_commit);
-    let tag = if is_level_7 && !is_one_log_write { tag(&writes) } else { 0 };
+    let tag = if is_one_log_write { 0 } else { tag(&writes) };
     for (command, sequence) in writes.into_iter().zip(tag + 1..) {
         if issued.is_none() && is_local(command) {
             return Err(invalid(

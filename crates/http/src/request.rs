@@ -5,7 +5,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use latitude_rpc::pb::v1::{self, command::Operation, condition::Expected};
 use latitude_rpc::{COMMANDS_MAX, ToWire};
-use latitude_types::{Error, Level, Reason, Result, Timestamp};
+use latitude_types::{Error, Level, Reason, Result};
 
 use crate::etags::Etags;
 use crate::fields::{Fields, from_base64, unescape};
@@ -58,24 +58,18 @@ pub enum Call {
 }
 
 impl Call {
-    /// Translates the request of a user. Idempotency keys that were born from `tags_since` on get the ids of feature
-    /// level 7.
+    /// Translates the request of a user.
     ///
     /// # Errors
     /// If any part of it is unknown or malformed.
-    pub fn parse(
-        head: &Parts,
-        body: Bytes,
-        user: &str,
-        tags_since: Option<Timestamp>,
-    ) -> Result<Self, Refusal> {
+    pub fn parse(head: &Parts, body: Bytes, user: &str) -> Result<Self, Refusal> {
         let mut request = Request::new(head, body)?;
         let mut call = request.call()?;
         request.query.finish()?;
         if let Self::Commands(commands, _) = &mut call
             && let Some(key) = header(head, IDEMPOTENCY_KEY)?
         {
-            ids::assign(commands, key, user, tags_since)?;
+            ids::assign(commands, key, user)?;
         }
         Ok(call)
     }

@@ -14,6 +14,7 @@ pub(crate) mod join_list;
 pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod lost;
+pub(crate) mod outdated;
 mod pace;
 mod pauses;
 pub(crate) mod peers;

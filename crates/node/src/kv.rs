@@ -19,7 +19,6 @@ pub(crate) mod consumers;
 pub(crate) mod deadlines;
 mod disk;
 mod expiry;
-pub(crate) mod features;
 mod get_many;
 mod holds;
 pub(crate) mod lookup;
@@ -42,7 +41,6 @@ pub(crate) mod write_ids;
 use std::sync::Arc;
 
 use latitude_consistency::Token;
-use latitude_directory::REGIONS_LEVEL;
 use latitude_range::SharedRows;
 use latitude_types::{Error, Timestamp};
 use parking_lot::Mutex;
@@ -147,7 +145,7 @@ impl Kv {
     /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only
     /// the session's clock.
     fn expiry_time(&self, of_session: Timestamp) -> Timestamp {
-        if !self.cluster.catalog.current().has_expiry() || self.cluster.peers.is_unsynced() {
+        if self.cluster.peers.is_unsynced() {
             return of_session;
         }
         of_session.max(self.host.clock.estimate())
@@ -161,9 +159,7 @@ impl Kv {
         session.forget_stable(&self.streams.stable_among(&session.deps().seen), is_applied);
         let directory = self.cluster.catalog.current();
         session.forget_retired(|deps| directory.retired().remove_from(deps));
-        session.shorten(|range| {
-            directory.floor_id(range).filter(|_| directory.enabled_level() >= REGIONS_LEVEL)
-        });
+        session.shorten(|range| directory.floor_id(range));
         self.replicas.shared.floors_in_use().add(&session.deps().floors);
     }
 }

@@ -150,8 +150,6 @@ struct State {
     passive: BTreeSet<RangeId>,
     /// The [`first_replicas`] that serve no causal request and no local write yet.
     unready: BTreeSet<RangeId>,
-    /// Whether the cluster's feature level lets this node follow [`newcomers`].
-    follows_newcomers: bool,
     /// Origins that were removed from a range. Their stored deltas can be deleted.
     removed: BTreeSet<(RangeId, NodeId)>,
     /// Replicas that have left the streams, but are still in the store.
@@ -242,7 +240,6 @@ impl Streams {
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
             unready: BTreeSet::new(),
-            follows_newcomers: false,
             removed: BTreeSet::new(),
             undeleted: BTreeSet::new(),
             stopped: seal::Stopped::default(),

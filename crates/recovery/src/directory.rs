@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_directory::{
-    Counter, Directory, KeyspaceRecord, KeyspaceState, LEVEL, NodeRecord, key,
+    Counter, Directory, KeyspaceRecord, KeyspaceState, LEVEL_MIN, NodeRecord, key,
 };
 use latitude_range::{RangeMeta, ValueType};
 use latitude_types::{Epoch, Key, KeySpan, KeyspaceId, Level, RangeId};
@@ -47,7 +47,7 @@ impl Rows {
 
     /// Writes the record of a node that never returns.
     pub(crate) fn forget(&mut self, record: &NodeRecord) {
-        self.put_node(&record.forget(LEVEL).expect("every survivor runs this version"));
+        self.put_node(&record.forget());
     }
 
     pub(crate) fn put_range(&mut self, range: &Recovered) {
@@ -78,9 +78,10 @@ impl Rows {
         }
     }
 
-    /// Writes the marker without which no key expires. The entry that wrote it may be lost.
-    pub(crate) fn enable_expiry(&mut self) {
-        self.put(key::expiry(), "true");
+    /// Writes the marker that keeps earlier releases out. The entry that wrote it may be lost.
+    pub(crate) fn mark_lowest_level(&mut self) {
+        let (marker, value) = key::level_marker(LEVEL_MIN);
+        self.put(marker, value);
     }
 
     /// The writes and deletes that turn `before` into these rows.

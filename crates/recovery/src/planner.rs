@@ -115,7 +115,7 @@ pub fn plan(mut surveys: Vec<Survey>, request: &Request) -> Result<Plan, Refusal
     let lost = record_nodes(&surveys, old, &ranges, &request.lost, &mut rows)?;
     raise_counters(next_range, &keyspaces, request, &mut rows);
     if meta.loss != MetaLoss::None {
-        rows.enable_expiry();
+        rows.mark_lowest_level();
     }
 
     let ids = keyspaces.iter().map(|(record, _)| record.id).chain([KeyspaceId::META]);

@@ -385,7 +385,7 @@ fn a_directory_that_goes_back_gets_the_newer_keyspaces_ids_and_a_higher_version(
     assert_eq!(counters, ["21", "17", "4"]);
     let meta = plan.stores[0].restarts.iter().find(|restart| restart.meta.id == RangeId::META);
     assert!(meta.unwrap().at.index > 5_000_000);
-    assert!(directory.has_expiry() && directory.has_splits());
+    assert!(directory.has_level_marker() && directory.has_splits());
 }
 
 #[test]

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Nodes join and leave at random while others lag, restart, write and read. The types of this crate decide
-//! which writes are held, visible, reported and stable. Half of the runs follow newcomers, as from feature level 8 on.
-//! Then each rule is left out once, and some run must
-//! fail.
+//! which writes are held, visible, reported and stable. Half of the runs follow newcomers; the others test the origins that
+//! a node has not followed.
+//! Then each rule is left out once, and some run must fail.
 
 mod log;
 mod node;

@@ -179,13 +179,6 @@ impl Dependencies {
         self.drop_below_floors();
     }
 
-    /// Converts the set to the form that nodes below feature level 6 store: 16 ranges, and one floor for all keyspaces.
-    pub fn downgrade(&mut self) {
-        self.log.iter_mut().for_each(|entry| entry.keyspace = None);
-        self.add_common_floor(self.floors.highest());
-        self.limit(EXACT_RANGES_MAX);
-    }
-
     /// The dependencies that `known` does not include.
     pub fn beyond(&self, known: &Self) -> Self {
         let mut seen = self.seen.clone();
@@ -330,15 +323,12 @@ mod tests {
 
         #[test]
         fn a_shorter_form_loses_no_dependency(deps in named_sets(), ranges_max in 0usize..16) {
-            let (mut limited, mut downgraded) = (deps.clone(), deps.clone());
+            let mut limited = deps.clone();
             limited.name_keyspaces(|range| Some(keyspace_of(range)));
             limited.limit(ranges_max);
-            downgraded.downgrade();
             for range in (1..26).map(RangeId) {
-                prop_assert!(demand(&limited, range).min(demand(&downgraded, range)) >= demand(&deps, range));
+                prop_assert!(demand(&limited, range) >= demand(&deps, range));
             }
-            prop_assert!(downgraded.floors.by_keyspace().is_empty());
-            prop_assert!(downgraded.log.iter().all(|entry| entry.keyspace.is_none()));
         }
 
         #[test]

@@ -96,7 +96,7 @@ pub struct Layout {
     pub replace_after: Duration,
     /// Nodes return the weakest results that each level allows.
     pub adversary: bool,
-    /// The feature level until `admin upgrade finish`, at least 6. `None`: the highest.
+    /// The feature level until `admin upgrade finish`. `None`: the highest.
     pub founding_level: Option<u32>,
     /// The relays that may carry the traffic of a broken link. The default is none, so that a test's cut has its effect.
     pub detours: Detours,

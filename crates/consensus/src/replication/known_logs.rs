@@ -3,7 +3,7 @@
 //!
 //! A new leader first sends its own entry, and nothing commits until a voter with a shorter log has rejected that and
 //! caught up. The vote reply carries the voter's last log id, so this module rejects the entry locally. That saves a
-//! round trip, or a whole binary search with a voter of an older version, whose conflicts carry no hint.
+//! round trip.
 //!
 //! Safety does not depend on this module: it acknowledges no entry.
 

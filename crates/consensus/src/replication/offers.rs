@@ -177,7 +177,7 @@ impl Group {
 
 /// The follower's side.
 impl Group {
-    /// Makes the leader send offers to this replica for a while. Older versions cannot decode the request.
+    /// Makes the leader send offers to this replica for a while.
     pub fn request_offers(&self) {
         let Some(vote) = self.log.vote_and_last().0 else { return };
         let leadership = LeaderToken::of(vote.leader_id);

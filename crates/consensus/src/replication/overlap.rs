@@ -1,7 +1,7 @@
 //! Finds the entries of a request that the follower already has, so that they are not sent again.
 //!
 //! After a broken connection, openraft resends all entries that were unanswered. It also searches for the end of a log
-//! with full appends, if the follower missed its first append or runs an older version, whose conflicts carry no hint.
+//! with full appends, if the follower missed its first append.
 //! A *probe* is an append without entries: it succeeds if the follower has synced the entry that it names, and so all
 //! earlier ones.
 //!

@@ -215,7 +215,7 @@ mod tests {
         moment
     }
 
-    /// Nodes of 0.5.0 write these bytes, and reject any other version and any further field.
+    /// Nodes of 0.6.0 write these bytes, and reject any other version and any further field.
     #[test]
     fn the_layout_of_version_1_never_changes() {
         let sample = "01370107070707070707070707070707070707010000c01700000000000000000000000102100000003c843c3b7c52565cdc96ff040c87524001000600010110030411ac02";

@@ -48,7 +48,7 @@ fn placement(voters: &[(u32, u32)]) -> Placement {
 }
 
 fn begin(record: &RangeRecord, voters: &[(u32, u32)]) -> Result<RangeRecord, ChangeError> {
-    record.begin(placement(voters), &nodes(&[1, 2, 3, 4, 5]), CHANGES_LEVEL)
+    record.begin(placement(voters), &nodes(&[1, 2, 3, 4, 5]))
 }
 
 fn set(members: &[(u32, u32)]) -> BTreeSet<ReplicaId> {
@@ -94,7 +94,7 @@ fn a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns() {
     let before = record(&[(1, 1), (2, 1), (3, 1)]);
     let begun = begin(&before, &[(1, 1), (2, 1), (4, 2)]).unwrap();
     assert_eq!(begin(&begun, &[(1, 1)]), Err(ChangeError::InProgress));
-    assert_eq!(begun.prefer(NodeId(2), CHANGES_LEVEL), Err(ChangeError::InProgress));
+    assert_eq!(begun.prefer(NodeId(2)), Err(ChangeError::InProgress));
     let cancelled = begun.cancel().unwrap();
     assert_eq!(cancelled.leaving(), replicas(&[(4, 2)]));
     assert_eq!(cancelled.voters, before.voters);
@@ -130,10 +130,10 @@ fn a_change_adds_one_replica_of_the_next_generation_on_a_node_that_is_up() {
     // A damaged replica is replaced on its node.
     assert!(begin(&record, &[(1, 1), (2, 1), (3, 2)]).is_ok());
 
-    let (leaving, gone) = (node(4).leave(CHANGES_LEVEL), node(5).forget(CHANGES_LEVEL));
+    let (leaving, gone) = (node(4).leave(), node(5).forget());
     let nodes = Directory::of_meta(record.clone(), [leaving.unwrap(), gone.unwrap()]);
     for id in [4, 5] {
-        let begun = record.begin(placement(&[(1, 1), (id, 2)]), &nodes, CHANGES_LEVEL);
+        let begun = record.begin(placement(&[(1, 1), (id, 2)]), &nodes);
         assert_eq!(begun, Err(ChangeError::NotUp(NodeId(id))));
     }
 }
@@ -141,7 +141,7 @@ fn a_change_adds_one_replica_of_the_next_generation_on_a_node_that_is_up() {
 #[test]
 fn a_change_is_finished_once_its_voters_and_its_learners_are_committed() {
     let next = Placement { voters: replicas(&[(1, 1)]), learners: replicas(&[(2, 1)]) };
-    let begun = record(&[(1, 1), (2, 1)]).begin(next, &nodes(&[1, 2]), CHANGES_LEVEL).unwrap();
+    let begun = record(&[(1, 1), (2, 1)]).begin(next, &nodes(&[1, 2])).unwrap();
     let finish = |voters: &[(u32, u32)], learners: &[(u32, u32)]| {
         begun.finish(Members { voters: &[set(voters)], learners: &set(learners) })
     };
@@ -169,46 +169,20 @@ fn a_leaving_replica_is_dropped_once_it_is_no_member() {
 }
 
 #[test]
-fn the_first_record_of_version_4_waits_for_the_last_old_node() {
-    let old = CHANGES_LEVEL - 1;
-    let next = placement(&[(1, 1)]);
-    let begun = record(&[(1, 1), (2, 1)]).begin(next, &nodes(&[1]), old);
-    assert_eq!(begun, Err(ChangeError::OldNode(old)));
-    assert_eq!(node(1).leave(old), Err(ChangeError::OldNode(old)));
-    assert_eq!(node(1).forget(old), Err(ChangeError::OldNode(old)));
-}
-
-#[test]
-fn a_node_of_unknown_version_is_not_reported_as_old() {
-    assert_eq!(node(1).leave(0), Err(ChangeError::VersionUnknown));
-    assert_eq!(node(1).forget(0), Err(ChangeError::VersionUnknown));
-}
-
-/// An older node looks for the meta range only on the founding nodes, and would lose it after a move.
-#[test]
-fn the_meta_range_changes_once_every_node_reads_its_record() {
-    let meta = RangeRecord { id: RangeId::META, ..record(&[(1, 1), (2, 1)]) };
-    let begin = |level| meta.begin(placement(&[(1, 1)]), &nodes(&[1]), level).map(drop);
-    let old = Err(ChangeError::OldNode(CHANGES_LEVEL));
-    assert_eq!((begin(CHANGES_LEVEL), begin(META_LEVEL)), (old.clone(), Ok(())));
-    assert_eq!(meta.prefer(NodeId(2), CHANGES_LEVEL).map(drop), old);
-}
-
-#[test]
 fn the_preferred_leader_is_the_first_voter() {
-    let record = record(&[(1, 1), (2, 1), (3, 1)]).prefer(NodeId(3), 0).unwrap();
+    let record = record(&[(1, 1), (2, 1), (3, 1)]).prefer(NodeId(3)).unwrap();
     assert_eq!(record.voters, replicas(&[(3, 1), (1, 1), (2, 1)]));
-    assert_eq!(record.prefer(NodeId(4), 0), Err(ChangeError::NoReplica(NodeId(4))));
+    assert_eq!(record.prefer(NodeId(4)), Err(ChangeError::NoReplica(NodeId(4))));
 }
 
 #[test]
 fn a_node_is_gone_once_it_has_no_replicas_or_is_forgotten() {
     let directory = nodes(&[1, 2]);
-    let leaving = |id| node(id).leave(CHANGES_LEVEL).unwrap();
+    let leaving = |id| node(id).leave().unwrap();
     assert_eq!(node(2).retire(&directory), Err(ChangeError::NotLeaving(NodeId(2))));
     assert_eq!(leaving(1).retire(&directory), Err(ChangeError::HasReplicas(NodeId(1), 1)));
     assert_eq!(leaving(1).stay(), Ok(node(1)));
     let gone = leaving(2).retire(&directory).unwrap();
     assert_eq!(gone.stay(), Err(ChangeError::Gone(NodeId(2))));
-    assert_eq!(node(1).forget(CHANGES_LEVEL).unwrap().state, NodeState::Gone);
+    assert_eq!(node(1).forget().state, NodeState::Gone);
 }

@@ -12,11 +12,11 @@ use super::{KEY, POST, head};
 use crate::Call;
 
 /// The ids for a batch that adds 1 to each of these counters.
-fn ids(counters: &[usize], key: &str, tags_since: Option<Timestamp>) -> Vec<OperationId> {
+fn ids(counters: &[usize], key: &str) -> Vec<OperationId> {
     let adds: Vec<_> =
         counters.iter().map(|counter| json!({ "key": counter.to_string(), "add": 1 })).collect();
     let head = head(&format!("{}\nidempotency-key: {key}", POST.replace("kv/a/k", "batch")));
-    let call = Call::parse(&head, json!({ "operations": adds }).to_string().into(), "", tags_since);
+    let call = Call::parse(&head, json!({ "operations": adds }).to_string().into(), "");
     let Ok(Call::Commands(commands, _)) = call else { panic!("{call:?}") };
     let convert = |id: v1::OperationId| OperationId {
         birth: Timestamp(id.birth),
@@ -68,7 +68,7 @@ proptest! {
         for (is_shed, is_reply_lost, next) in attempts {
             let request: Vec<_> = sent.iter().map(|place| batch[*place]).collect();
             was_changed |= request != batch;
-            for (place, id) in sent.iter().zip(ids(&request, KEY, Some(Timestamp::ZERO))) {
+            for (place, id) in sent.iter().zip(ids(&request, KEY)) {
                 if !is_shed[*place] {
                     let is_confirmed = counters.add(batch[*place], &id);
                     prop_assert!(is_confirmed || was_changed);
@@ -91,21 +91,16 @@ proptest! {
     }
 }
 
+/// A retry may reach a node of another release, so every release must derive these sequences.
 #[test]
-fn only_a_key_that_is_born_after_the_upgrade_gets_a_tag() {
-    let released = ids(&[0, 1], KEY, None);
-    assert_eq!([released[0].sequence, released[1].sequence], [1, 2]);
-    let birth = released[0].birth;
-    assert_eq!(ids(&[0, 1], KEY, Some(Timestamp(birth.0 + 1))), released);
-    // Every later release must derive this sequence too.
-    assert_eq!(ids(&[0, 1], KEY, Some(birth))[1].sequence, 0x7a67_baef_58d6_b002);
-    assert_eq!(ids(&[0], KEY, Some(birth)), released[..1]);
+fn a_batch_has_a_tag_and_a_single_log_write_has_none() {
+    assert_eq!(ids(&[0, 1], KEY)[1].sequence, 0x7a67_baef_58d6_b002);
+    assert_eq!(ids(&[0], KEY)[0].sequence, 1);
 }
 
 #[test]
-fn quotes_are_part_of_a_key_only_where_a_release_has_hashed_them() {
-    let ignores_quotes =
-        |key: &str, since| ids(&[0], key, since) == ids(&[0], &format!("\"{key}\""), since);
-    assert!(ignores_quotes(KEY, Some(Timestamp::ZERO)) && !ignores_quotes(KEY, None));
-    assert!(ignores_quotes("id-7-0123456789abcdef", None));
+fn quotes_are_not_part_of_a_key() {
+    for key in [KEY, "id-7-0123456789abcdef"] {
+        assert_eq!(ids(&[0], key), ids(&[0], &format!("\"{key}\"")));
+    }
 }

@@ -1,6 +1,6 @@
 //! Writes and removes the records of backups.
 
-use latitude_directory::{BackupRecord, Directory, Intent, REGIONS_LEVEL, Right, key};
+use latitude_directory::{BackupRecord, Directory, Intent, Right, key};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Timestamp};
 
@@ -22,12 +22,6 @@ pub(crate) async fn record(
     let v1::RecordBackupRequest { place, mut keyspace_ids, moment, every_ms } = request;
     check_place(&place)?;
     let directory = meta::newest_with_quorum(&kv.replicas).await?;
-    if directory.enabled_level() < REGIONS_LEVEL {
-        let message = format!(
-            "records of backups need feature level {REGIONS_LEVEL}: upgrade all nodes, and run `latitude admin upgrade finish`"
-        );
-        return Err(Error::new(Reason::NotEnabled, message));
-    }
     keyspace_ids.sort_unstable();
     let existing = directory.keyspaces().map(|keyspace| keyspace.id);
     let keyspaces: Vec<_> =

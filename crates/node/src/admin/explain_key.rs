@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_directory::{Directory, REGIONS_LEVEL, RangeRecord};
+use latitude_directory::{Directory, RangeRecord};
 use latitude_placement::ReplicaSet;
 use latitude_placement::geography::{Loss, Operation, Protocol, Replication, RoundTrips, Site};
 use latitude_rpc::ToWire;
@@ -19,8 +19,6 @@ const LIMIT: &str =
     "The limit is the round trip to the nearest replicas that can acknowledge a write.";
 const SESSIONS: &str = "Times count only the crossings between regions. A request takes longer if its session is ahead of the replica.";
 const LEASES: &str = "Leaders read under leases, so no follower completes a quorum.";
-const UPGRADE: &str =
-    "Followers complete quorums only after the upgrade is finished: see `latitude admin status`.";
 
 pub(crate) async fn explain(
     kv: &Kv,
@@ -52,9 +50,6 @@ pub(crate) async fn explain(
     let protocol = if kv.cluster.leases.are_in_use() {
         notes.push(LEASES.into());
         Protocol::Lease
-    } else if directory.enabled_level() < REGIONS_LEVEL {
-        notes.push(UPGRADE.into());
-        Protocol::Leader
     } else {
         Protocol::NearbyVoter
     };

@@ -109,9 +109,6 @@ where
     let admin = admin_client(cluster, node).map_err(|error| error.message)?;
     match timeout(NODE_TIMEOUT, call(admin.max_decoding_message_size(MESSAGE_LEN_MAX))).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err("it runs an earlier release".into())
-        }
         Ok(Err(status)) => Err(error_from_status(&status).message),
         Err(_) => Err("the call timed out".into()),
     }

@@ -62,7 +62,6 @@ pub(crate) async fn plan_keyspace(
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
     let options = options::of_new(request)?;
-    options::check_max_size(kv, request.max_size_bytes)?;
     let homes = homes::of_new(cluster, &request.homes, &options)?;
     let points = homes::with_bounds(between_groups(&split_at(request)?, &options), &homes);
     let policy = match request.place.as_slice() {
@@ -91,7 +90,6 @@ pub(crate) async fn create_keyspace(
     }
     let Planned { value_type, default_level, value_len_max, options, homes, points, placed } =
         plan_keyspace(kv, &request).await?;
-    options::enable(kv, &options, deadline).await?;
     // Ids and ranges are unused until the keyspace is published, so an earlier failure has no effect.
     let not_applied = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
     let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(not_applied)?;
@@ -155,7 +153,6 @@ pub(crate) async fn alter_keyspace(
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.keyspace(&request.name, None)?;
     let options = options::altered(&known.options, &request)?;
-    options::check_max_size(kv, request.max_size_bytes.unwrap_or(0))?;
     let mut changed = KeyspaceRecord::clone(known);
     if let Some(place) = request.place {
         changed.place = place.regions.into_iter().map(from_wire).collect();
@@ -182,7 +179,6 @@ pub(crate) async fn alter_keyspace(
         // Reject a placement that the current nodes cannot satisfy, as `create_keyspace` does.
         place(&nodes_with_load(&kv.cluster), &policy, &per_region(&changed.learners)?, 1)?;
     }
-    options::enable(kv, &options, Instant::now() + COMMAND_TIMEOUT).await?;
     if changed != **known {
         meta::replace(kv, Some(&**known), &changed).await?;
     }

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admin::forward::{broadcast, forwarded};
 use crate::admin::name_of_keyspace;
-use crate::cluster::liveness::version_unknown;
 use crate::control::Control;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, MoveCause};
@@ -62,11 +61,7 @@ pub(crate) async fn move_replica(
             record = find(&directory)?;
         }
         let next = replaced(&record, from, to).map_err(invalid)?;
-        let (level, oldest) = control.cluster.peers.lowest_level(own);
-        if level == 0 {
-            return Err(version_unknown(oldest));
-        }
-        let changed = record.begin(next, &directory, level);
+        let changed = record.begin(next, &directory);
         let changed = changed.map_err(|error| invalid(error.to_string()))?;
         let bytes = Loads::collect(&control.kv).await.bytes(range);
         let (from, to) = (Some(from), Some(to));

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use latitude_directory::ChangeError;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::invalid;
-use crate::cluster::liveness::version_unknown;
 use crate::cluster::status::node_status;
 use crate::control::Control;
 use crate::control::health;
@@ -23,7 +21,6 @@ pub(crate) async fn set_node(
     let id = NodeId(request.node);
     let directory = meta::newest_with_quorum(&control.replicas).await.map_err(with_remedy)?;
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
-    let (level, oldest) = control.cluster.peers.lowest_level(own);
     let changed = match request.wanted() {
         v1::NodeState::Unspecified => {
             return Err(invalid("the request specifies no node state".into()));
@@ -34,9 +31,15 @@ pub(crate) async fn set_node(
                  `latitude admin node forget {id}`"
             )));
         }
-        v1::NodeState::Leaving => record.leave(level),
+        v1::NodeState::Leaving => record.leave(),
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
+        v1::NodeState::Gone if control.cluster.is_running_outdated(id) => {
+            return Err(invalid(format!(
+                "{id} is running an earlier release, and its store may have the only copy of some writes: restart it \
+                 with this version"
+            )));
+        }
         v1::NodeState::Gone if !turns_out_lost(control, id).await => {
             let witness = control.cluster.witness_of(id).filter(|_| !control.cluster.is_live(id));
             let link = witness.map_or_else(String::new, |witness| {
@@ -48,7 +51,7 @@ pub(crate) async fn set_node(
             )));
         }
         v1::NodeState::Gone => match health::range_that_needs(control, &directory, id) {
-            None => record.forget(level),
+            None => Ok(record.forget()),
             Some(range) if control.cluster.has_damaged_store(id) => {
                 return Err(invalid(format!(
                     "{range} has no quorum without {id}, whose store is quarantined: read `latitude admin status` \
@@ -63,10 +66,7 @@ pub(crate) async fn set_node(
             }
         },
     };
-    let changed = changed.map_err(|error| match error {
-        ChangeError::VersionUnknown => version_unknown(oldest),
-        error => invalid(error.to_string()),
-    })?;
+    let changed = changed.map_err(|error| invalid(error.to_string()))?;
     if changed != *record {
         meta::replace(&control.kv, Some(record), &changed).await?;
         tracing::info!(node = %id, state = ?changed.state, "an operator has changed a node's state");

@@ -15,7 +15,6 @@ use crate::control::loads::Loads;
 use crate::control::planner::PLAN_INTERVAL;
 use crate::control::planner::view::cluster;
 use crate::kv::{Kv, meta};
-use crate::replica::Replicas;
 
 /// The fixed cost of a move: elections, admissions and the removal of the old replica.
 const MOVE_OVERHEAD: Duration = Duration::from_secs(5);
@@ -38,17 +37,6 @@ pub(crate) async fn plan_moves(
     // Ignore cooldowns: they only delay a move.
     cluster.ranges.values_mut().for_each(|range| range.in_cooldown = false);
     let mut stuck = stuck_removals(control, &cluster, &directory);
-    if let Some(old) = outdated_planner(&control.replicas, &directory) {
-        for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
-        {
-            range.damaged.clear();
-            let why = format!(
-                "{old} plans all repairs, and its version cannot rebuild a damaged replica: upgrade {old} next. \
-                 The range may have no quorum while {old} restarts"
-            );
-            stuck.push(Blocked { range: *id, reason: plan::Reason::Repair, why });
-        }
-    }
     let plan = preview(cluster, &Limits::default());
     stuck.extend(plan.split.map(|split| Blocked {
         range: split.range,
@@ -69,17 +57,6 @@ pub(crate) async fn plan_moves(
         moves: plan.next.iter().filter_map(|one| to_wire(one, keyspace(one.range))).collect(),
         new_nodes,
     })
-}
-
-/// The leader of the meta range, if it runs a version that does not learn of damaged replicas.
-fn outdated_planner(replicas: &Replicas, directory: &Directory) -> Option<NodeId> {
-    let leader = match replicas.get(RangeId::META) {
-        Some(meta) => meta.group.leadership().leader?.node,
-        None => directory.range(RangeId::META)?.voters.first()?.node,
-    };
-    let is_old =
-        replicas.cluster.is_live(leader) && !replicas.cluster.peers.state(leader).reports_health;
-    (is_old && replicas.cluster.node() != Ok(leader)).then_some(leader)
 }
 
 /// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{EXPIRY_LEVEL, LEVEL};
+use latitude_directory::LEVEL;
 use latitude_rpc::pb::v1;
 use latitude_types::NodeId;
 
@@ -88,27 +88,32 @@ pub(crate) fn warnings(auth: &Auth) -> Vec<String> {
 /// The next step of an upgrade: the nodes that are known to be older, or else `admin upgrade finish`.
 fn unfinished_upgrade(cluster: &Cluster) -> Option<String> {
     let directory = cluster.catalog.current();
-    let level = |node: &NodeId| cluster.peers.state(*node).level;
-    let nodes = directory.nodes().map(|node| node.id);
-    let older: Vec<_> = nodes.filter(|node| (1..LEVEL).contains(&level(node))).collect();
-    let Some(lowest) = older.iter().map(level).min() else {
-        let is_founded = directory.keyspace(lookup::DEFAULT, None).is_ok();
-        return (is_founded && directory.enabled_level() < LEVEL).then(|| {
-            format!(
-                "feature level {LEVEL} is not enabled yet: run `latitude admin upgrade finish` once every node \
-                 is upgraded and you need no rollback"
-            )
-        });
-    };
-    let effect = if lowest < directory.enabled_level() {
-        "the cluster has enabled features which that version cannot read"
-    } else if lowest < EXPIRY_LEVEL {
-        "until then, TTLs, locks, watches and calls on several keys fail with NOT_ENABLED"
-    } else {
-        "until then, the upgrade cannot be finished"
-    };
-    let older = older.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-    Some(format!("upgrade the older version on {older}: {effect}"))
+    let names =
+        |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    let outdated = cluster.outdated_nodes();
+    if !outdated.is_empty() {
+        return Some(format!(
+            "this node refuses the earlier release on {}: restart each such node with this version, and do not \
+             forget it",
+            names(&outdated)
+        ));
+    }
+    let is_older =
+        |node: &NodeId| cluster.peers.state(*node).level.is_some_and(|level| level < LEVEL);
+    let older: Vec<_> = directory.nodes().map(|node| node.id).filter(is_older).collect();
+    if !older.is_empty() {
+        return Some(format!(
+            "upgrade the older version on {}: until then, the upgrade cannot be finished",
+            names(&older)
+        ));
+    }
+    let is_founded = directory.keyspace(lookup::DEFAULT, None).is_ok();
+    (is_founded && directory.enabled_level() < LEVEL).then(|| {
+        format!(
+            "feature level {LEVEL} is not enabled yet: run `latitude admin upgrade finish` once every node \
+             is upgraded and you need no rollback"
+        )
+    })
 }
 
 fn failed_causal_read(kv: &Kv) -> Option<String> {

@@ -3,7 +3,6 @@
 //! The copy may be slightly stale: a range rejects a request that was routed by an old directory, and the router then
 //! refreshes it. Right after a start the copy may be older than one that an earlier incarnation acted on.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +14,6 @@ use latitude_directory::{
 use latitude_range::{Reader, ScanRequest, Value, ValueType};
 use latitude_storage::{Engine, View};
 use latitude_types::{Error, Key, KeySpan, KeyspaceId, Level, RangeId, Reason};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -34,8 +32,6 @@ pub(crate) struct Catalog {
     is_local: Arc<AtomicBool>,
     /// Whether this node started with a whole directory from its store.
     is_restored: Arc<AtomicBool>,
-    /// The ranges of the keyspaces that an older release has dropped since this node started. It leaves no record.
-    dropped: Arc<Mutex<BTreeSet<RangeId>>>,
 }
 
 /// Keys and values of the meta range.
@@ -73,7 +69,6 @@ impl Catalog {
             reported_version: Arc::default(),
             is_local: Arc::default(),
             is_restored: Arc::default(),
-            dropped: Arc::default(),
         }
     }
 
@@ -133,21 +128,10 @@ impl Catalog {
             let newer =
                 directory.version() > current.version() || current.ranges().next().is_none();
             if newer {
-                let dropped = current.ranges().filter(|range| {
-                    directory.range(range.id).is_none()
-                        && !directory.was_range_dropped(range.id)
-                        && directory.keyspaces().all(|keyspace| keyspace.id != range.keyspace)
-                });
-                self.dropped.lock().extend(dropped.map(|range| range.id));
                 *current = Arc::new(directory);
             }
             newer
         });
-    }
-
-    /// Whether a range is known to have been dropped with its keyspace.
-    pub(crate) fn is_dropped(&self, range: RangeId) -> bool {
-        self.current().was_range_dropped(range) || self.dropped.lock().contains(&range)
     }
 
     /// Waits until `wanted` returns a value for the directory.

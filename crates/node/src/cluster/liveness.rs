@@ -20,7 +20,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::{Instant, sleep};
 
@@ -138,7 +137,7 @@ impl Cluster {
         suspects.iter().for_each(|node| silences.forget(*node));
         silences.report(own, suspects.clone());
         drop(silences);
-        if has_changed && self.catalog.current().enabled_level() >= RELEASE_0_6_LEVEL {
+        if has_changed {
             trusted.iter().for_each(|(node, _)| self.peers.push_suspects(*node, &suspects));
         }
         trusted.into_iter().map(|(_, from)| from).min()
@@ -230,14 +229,6 @@ pub(super) fn round_trip_planned(host: &Host) -> Duration {
 
 fn interval(host: &Host) -> Duration {
     host.config.settings.heartbeat_interval
-}
-
-/// The error for a change that needs the version of every node, when that of `node` is unknown.
-pub(crate) fn version_unknown(node: NodeId) -> Error {
-    let message = format!(
-        "the version of {node} is unknown because it has been unreachable: start or reconnect it, then retry"
-    );
-    Error::new(Reason::Unreachable, message)
 }
 
 /// A peer is suspected after this time without a message, plus at least one round trip. Several pings fit into it.

@@ -53,10 +53,7 @@ fn is_fresh(requested: Instant) -> bool {
 
 /// Whether a report shows that `node` replies to its sender.
 pub(crate) fn reaches(report: &HealthReport, node: NodeId) -> bool {
-    match &report.reached {
-        Some(reached) => reached.nodes.contains(&node.0),
-        None => !report.unreachable.contains(&node.0),
-    }
+    report.reached.as_ref().is_some_and(|reached| reached.nodes.contains(&node.0))
 }
 
 impl Cluster {
@@ -123,13 +120,5 @@ mod tests {
         assert_eq!((reports.fresh(PEER), reports.are_current()), (None, true));
         advance(REPORT_AGE_MAX).await;
         assert!(!reports.are_current());
-    }
-
-    #[test]
-    fn an_earlier_release_reaches_the_nodes_that_it_does_not_list_as_unreachable() {
-        let earlier = HealthReport { unreachable: vec![1], ..Default::default() };
-        for report in [earlier, reaching(&[2])] {
-            assert_eq!([1, 2].map(|node| reaches(&report, NodeId(node))), [false, true]);
-        }
     }
 }

@@ -24,7 +24,7 @@ impl Cluster {
         matches!(self.slowness(), Some(Slowness::Starved(_)))
     }
 
-    /// A peer's recent report. A release before 0.5.0 sends none.
+    /// A peer's recent report.
     pub(crate) fn pace_of(&self, node: NodeId) -> Option<Speed> {
         let (received, pace) = self.peers.state(node).pace?;
         (received.elapsed() <= REPORT_AGE_MAX).then_some(pace)

@@ -31,11 +31,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
-use latitude_directory::{CHANGES_LEVEL, LEVEL};
+use latitude_directory::LEVEL;
 use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::peer::{Frame, Greeting, HealthReport, Message};
 use latitude_streams::Reachability;
-use latitude_types::{Generation, NodeId, Timestamp};
+use latitude_types::{NodeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
@@ -56,6 +56,7 @@ use crate::cluster::identity::Membership;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
 use crate::cluster::liveness::SUSPECT_AFTER;
+use crate::cluster::outdated;
 use crate::host::Host;
 use crate::host::log_throttle::LogThrottle;
 
@@ -74,12 +75,10 @@ pub(crate) struct PeerState {
     tunnel: Option<TunnelTiming>,
     /// It has a detour, but the probes of its direct link pass. So that link may carry the tunnels of other links.
     do_probes_pass: bool,
-    /// The feature level in its greeting. 0 before the first greeting.
-    pub(crate) level: u32,
-    /// It accepts appends with thin entries.
-    pub(crate) restores_folds: bool,
-    /// It answers requests for health reports.
-    pub(crate) reports_health: bool,
+    /// The feature level in its last greeting.
+    pub(crate) level: Option<u32>,
+    /// The time of that greeting, if its level was too low.
+    pub(super) refused_as_outdated: Option<Instant>,
     /// Its last health report had less free space than its minimum. A missed report changes nothing.
     pub(crate) is_disk_full: bool,
     /// It has reported a shutdown since its last start.
@@ -206,7 +205,7 @@ struct Inner {
     distance_max: distance::Largest,
     addresses: Mutex<BTreeMap<NodeId, ReportedAddress>>,
     versions: Mutex<BTreeMap<NodeId, String>>,
-    /// Throttles the logging of refusals by peers.
+    /// Throttles the logging of refusals, in both directions.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Reachability>,
     /// Notified when a peer ends or returns from its end, or reports other suspects.
@@ -271,7 +270,7 @@ impl Peers {
     }
 
     /// Records the time of a commit, and returns the newest one that this node knows. Pings pass that on, because a peer
-    /// may have only idle ranges. Call it only from feature level 9 on.
+    /// may have only idle ranges.
     pub(crate) fn raise_newest_commit(&self, time: Timestamp) -> Timestamp {
         Timestamp(self.inner.newest_commit.fetch_max(time.0, Ordering::Relaxed)).max(time)
     }
@@ -367,22 +366,31 @@ impl Peers {
         });
     }
 
-    /// Records the features, the version and the address in a peer's greeting.
+    /// Records the release in a peer's greeting, and rejects one that is too old.
+    pub(crate) fn check_release(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
+        let (directory, level) = (self.inner.catalog.current(), greeting.feature_level);
+        let checked = outdated::check_level(&directory, &node.to_string(), level);
+        self.update_state(node, |state| {
+            state.level = Some(level);
+            state.refused_as_outdated = checked.is_err().then(Instant::now);
+        });
+        self.inner.versions.lock().insert(node, greeting.version.clone());
+        if let Err(reason) = &checked
+            && self.inner.refusals.should_log((node, reason.clone()))
+        {
+            tracing::warn!(peer = %node, version = greeting.version, reason, "refusing a peer");
+        }
+        checked
+    }
+
+    /// Records the start and the address in the greeting of an accepted peer.
     pub(crate) fn on_greeting(&self, node: NodeId, greeting: &Greeting) {
         self.update_state(node, |state| {
-            state.level = greeting.feature_level;
-            state.restores_folds = greeting.restores_folds;
-            state.reports_health = greeting.reports_health;
             // It may have restarted.
             state.newest_commit = Timestamp::ZERO;
             state.is_stopping &= greeting.store_starts <= state.starts;
             state.starts = state.starts.max(greeting.store_starts);
         });
-        let version = if greeting.version.is_empty() { "0.1.0" } else { &greeting.version };
-        self.inner.versions.lock().insert(node, version.to_owned());
-        if greeting.address.is_empty() {
-            return;
-        }
         let (starts, address) =
             (greeting.store_starts, address_from(&greeting.address, &greeting.region_addresses));
         let mut addresses = self.inner.addresses.lock();
@@ -396,21 +404,6 @@ impl Peers {
         self.inner.versions.lock().get(&node).cloned()
     }
 
-    /// The lowest feature level in the cluster, and a node that has it. 0 if that node's level is unknown.
-    pub(crate) fn lowest_level(&self, own: NodeId) -> (u32, NodeId) {
-        let directory = self.inner.catalog.current();
-        // If replicas have changed before, every node supported such changes.
-        let has_changed = directory.ranges().any(|record| record.next_generation() > Generation(2));
-        let assumed = directory.level().max(if has_changed { CHANGES_LEVEL } else { 0 });
-        let level = |node: NodeId| match self.state(node).level {
-            _ if node == own => LEVEL,
-            0 => assumed,
-            level => level,
-        };
-        let levels = directory.nodes().map(|node| (level(node.id), node.id));
-        levels.min().unwrap_or((0, own))
-    }
-
     /// The first frame on a connection to a node, which identifies this node.
     pub(crate) fn greeting_frame(&self, to: NodeId, class: i32) -> Frame {
         let Inner { host, leases, incarnations, membership, .. } = &*self.inner;
@@ -422,6 +415,7 @@ impl Peers {
             class,
             store_id: Bytes::copy_from_slice(&host.config.store.0),
             feature_level: LEVEL,
+            // 0.6.0 reads these two.
             restores_folds: true,
             reports_health: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),

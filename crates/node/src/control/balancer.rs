@@ -186,10 +186,8 @@ fn is_node_fit(cluster: &Cluster, node: NodeId) -> bool {
 
 /// Rates a node by a new report, because it may have begun to stop or filled its disk since the last poll.
 async fn is_still_fit(cluster: &Cluster, node: NodeId) -> bool {
-    if cluster.peers.state(node).reports_health {
-        let Some(report) = health_of(cluster, node).await else { return false };
-        cluster.peers.on_health_report(node, &report);
-    }
+    let Some(report) = health_of(cluster, node).await else { return false };
+    cluster.peers.on_health_report(node, &report);
     is_node_fit(cluster, node)
 }
 
@@ -233,7 +231,7 @@ async fn hand_over_unreachable(control: &Control) {
 }
 
 /// Transfers each leadership for which a fit voter is known to be much faster. Another voter may be about to find that
-/// it is slow too, or may run an older release that would return the range.
+/// it is slow too.
 async fn hand_over_slow(control: &Control, slowness: Slowness) {
     let cluster = &control.cluster;
     let is_faster = |node| cluster.pace_of(node).is_some_and(|pace| slowness.is_outpaced_by(pace));

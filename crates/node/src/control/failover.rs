@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_types::{RangeId, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
@@ -96,8 +95,7 @@ fn replace_lost_leaders(replicas: &Replicas, lost: &mut LostLeaders) {
 /// Whether this voter must find the longest log before it campaigns.
 fn must_compare_logs(replicas: &Replicas, handle: &Replica, lost: ReplicaId) -> bool {
     let (own, voters) = (handle.group.replica(), handle.group.voters());
-    let level = replicas.cluster.catalog.current().enabled_level();
-    if voters.len() == 3 && level >= RELEASE_0_6_LEVEL {
+    if voters.len() == 3 {
         // If the other voter has the longer log, it outbids this one.
         return false;
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{Directory, REGIONS_LEVEL, RangeRecord, SPLIT_LEVEL};
+use latitude_directory::{Directory, RangeRecord};
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_rpc::pb::v1;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
@@ -31,7 +31,6 @@ use self::directories::{RequiredVersion, SeenVersions};
 pub(crate) use self::report::report;
 use self::rule::Survey;
 use super::Control;
-use super::loads::WITHOUT_KEYS;
 use crate::cluster::incarnations::is_refused_for_leaving;
 use crate::replica::Replicas;
 
@@ -91,6 +90,7 @@ async fn survey(control: &Control) -> rule::Findings {
     let required = observe_directories(control, &reports);
     let mut survey = Survey::new(reports);
     survey.require_directory(required.version);
+    survey.set_outdated(control.cluster.outdated_nodes());
     for pause in CATCH_UP_PAUSES_MS {
         let directory = replicas.cluster.catalog.current();
         let (lagging, is_stale) = (survey.lagging(), survey.is_ahead_of(&directory));
@@ -159,32 +159,15 @@ async fn collect(
     let peers = &replicas.cluster.peers;
     let within = REPORT_TIMEOUT + 2 * peers.round_trip_max();
     let fetch = |node: NodeId| async move {
-        let mut report = if replicas.cluster.node() == Ok(node) {
-            report(replicas, request)
-        } else if peers.state(node).reports_health {
-            let ask = || timeout(within, peers.health(node, request));
-            match ask().await.ok()? {
-                Ok(report) => report,
-                // A change of the path fails the calls in flight, although the node runs.
-                Err(_) => ask().await.ok()?.ok()?,
-            }
-        } else if !request.replicas {
-            return None;
-        } else if (1..SPLIT_LEVEL).contains(&peers.state(node).level) {
-            // Only a replica on this node can tell whether that node leads.
-            let is_leader = |leader: ReplicaId| leader.node == node;
-            report::assumed(directory, node, |range| {
-                let own = replicas.get(range);
-                own.is_none_or(|own| own.group.leadership().leader.is_some_and(is_leader))
-            })
-        } else {
-            report::from_load(&timeout(within, peers.load(node, WITHOUT_KEYS)).await.ok()?.ok()?)
-        };
-        if peers.state(node).level < REGIONS_LEVEL {
-            // Such a release lists no unreachable nodes, so it would be a witness of every node.
-            report.reached.get_or_insert_default();
+        if replicas.cluster.node() == Ok(node) {
+            return Some((node, report(replicas, request)));
         }
-        Some((node, report))
+        let ask = || timeout(within, peers.health(node, request));
+        match ask().await.ok()? {
+            Ok(report) => Some((node, report)),
+            // A change of the path fails the calls in flight, although the node runs.
+            Err(_) => Some((node, ask().await.ok()?.ok()?)),
+        }
     };
     let nodes = directory.nodes().map(|node| node.id);
     let requested: Vec<_> =

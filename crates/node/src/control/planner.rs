@@ -14,9 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{
-    Directory, LEVEL, NodeRecord, Placement, RangeRecord, key as directory_key,
-};
+use latitude_directory::{Directory, LEVEL_MIN, NodeRecord, Placement, RangeRecord};
 use latitude_placement::plan::{Action, Blocked, Limits, Plan, Proposal};
 use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, NodeId, RangeId, Reason};
@@ -24,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use self::departures::Departures;
 use self::view::cluster;
-use super::Control;
+use super::{Control, upgrade};
 use crate::cluster::Cluster;
 use crate::control::health::range_that_needs;
 use crate::control::loads::Loads;
@@ -116,16 +114,16 @@ fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
     is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
 }
 
-/// Updates the meta range: the cluster's feature level, finished moves, and nodes that have left.
+/// Updates the meta range: the marker of the feature level, finished moves, and nodes that have left.
 async fn update_records(
     control: &Control,
     directory: &Directory,
     departures: &mut Departures,
 ) -> Result<(), Error> {
     let kv = &*control.kv;
-    let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
-    if level.min(LEVEL) > directory.level() {
-        meta::put(kv, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
+    // The stores of an earlier release lack the marker. It only keeps that release out, so no request waits for it.
+    if !directory.has_level_marker() && directory.keyspaces().next().is_some() {
+        upgrade::enable(kv, LEVEL_MIN, Instant::now() + meta::WRITE_WITHIN).await?;
     }
     move_history::update(kv, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
@@ -142,7 +140,7 @@ async fn update_records(
                 continue;
             }
             tracing::warn!(node = %node.id, by = %other, "forgetting a lost node: a node with another store has taken its address");
-            node.forget(level).ok()
+            Some(node.forget())
         } else {
             None
         };
@@ -185,7 +183,6 @@ async fn begin(
     record: &RangeRecord,
     proposal: Proposal,
 ) -> Result<(), Error> {
-    let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
     let Proposal { reason, from, to, bytes, .. } = proposal;
     let cause = MoveCause { reason: reason.to_string(), from, to, bytes };
     let refused = |error: latitude_directory::ChangeError| {
@@ -193,12 +190,12 @@ async fn begin(
     };
     match proposal.action {
         Action::Begin(Replicas { voters, learners }) => {
-            let changed = record.begin(Placement { voters, learners }, directory, level);
+            let changed = record.begin(Placement { voters, learners }, directory);
             move_history::begin(kv, record, &changed.map_err(refused)?, cause).await
         }
         Action::Cancel => meta::replace_range(kv, record, &record.cancel().map_err(refused)?).await,
         Action::Prefer(node) => {
-            let changed = record.prefer(node, level).map_err(refused)?;
+            let changed = record.prefer(node).map_err(refused)?;
             meta::replace_range(kv, record, &changed).await
         }
     }

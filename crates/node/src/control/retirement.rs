@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use latitude_directory::{Directory, RELEASE_0_5_LEVEL, Retired, key};
+use latitude_directory::{Directory, Retired, key};
 use latitude_range::{Origin, OriginState};
 use latitude_rpc::pb::peer::Reconciled;
 use latitude_types::{Error, NodeId, RangeId, Reason, ReplicaId};
@@ -48,8 +48,7 @@ pub(super) async fn run(kv: Arc<Kv>) {
 /// gets only replicas from later directories.
 async fn retire(kv: &Kv, directory: &Directory) -> Result<(), Error> {
     let nodes = kv.cluster.other_nodes();
-    let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
-    if level < RELEASE_0_5_LEVEL || !nodes.iter().all(|node| kv.cluster.is_live(*node)) {
+    if !nodes.iter().all(|node| kv.cluster.is_live(*node)) {
         return Ok(());
     }
     let mut reports = try_join_all(nodes.into_iter().map(|node| request(kv, node))).await?;
@@ -124,14 +123,14 @@ fn has_seals(kv: &Kv, directory: &Directory, range: RangeId, replica: ReplicaId)
 
 #[cfg(test)]
 mod tests {
-    use latitude_directory::{LEVEL, NodeRecord};
+    use latitude_directory::NodeRecord;
 
     use super::*;
     use crate::cluster::catalog::tests::{founder, meta};
 
     #[test]
     fn one_store_that_is_behind_or_lacks_a_seal_delays_the_retirement_of_a_node() {
-        let gone: NodeRecord = founder(4).forget(LEVEL).unwrap();
+        let gone: NodeRecord = founder(4).forget();
         let (row_key, row) = (key::node(gone.id), gone.encode());
         let directory = Directory::from_rows(9, meta(), [(row_key.as_bytes(), &row[..])]).unwrap();
         let is_retired = |directory_version, has_all_seals| {

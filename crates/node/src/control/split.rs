@@ -13,14 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consensus::{Bases, Configuration};
-use latitude_directory::{
-    Change, Counter, Directory, RangeRecord, SPLIT_LEVEL, key as directory_key,
-};
+use latitude_directory::{Change, Counter, Directory, RangeRecord, key as directory_key};
 use latitude_range::{Body, RangeMeta, Split};
 use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{Cluster, liveness};
+use crate::cluster::Cluster;
 use crate::control::{controller, groups};
 use crate::host::events::EventKind;
 use crate::kv::Kv;
@@ -63,13 +61,6 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
 fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
-    match cluster.peers.lowest_level(cluster.node()?) {
-        (0, node) => return Err(liveness::version_unknown(node)),
-        (..SPLIT_LEVEL, node) => {
-            return invalid(format!("{node} runs a version without splits: upgrade it first"));
-        }
-        _ => {}
-    }
     // Read the configuration first: the entry has no effect if it changes after this.
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     let origins = Arc::clone(&handle.group.origins().borrow());

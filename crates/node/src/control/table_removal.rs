@@ -1,7 +1,7 @@
 //! Gets the consent of the other nodes before a damaged table is removed. [`rule`] decides.
 //!
 //! This runs while the store is closed, so the node sends no health report. After the removal, its replicas in the table
-//! do not open. So two damaged nodes never count each other. It uses only calls that earlier releases serve.
+//! do not open. So two damaged nodes never count each other.
 
 mod rule;
 

@@ -4,24 +4,14 @@
 //! possibility of a rollback.
 
 use futures::future::join_all;
-use latitude_directory::{
-    LEVEL, NodeRecord, RELEASE_0_5_LEVEL, RELEASE_0_6_LEVEL, RETRIES_LEVEL, key,
-};
+use latitude_directory::{LEVEL, NodeRecord, key};
 use latitude_rpc::pb::peer::IdentifyRequest;
-use latitude_types::{Error, Reason, Timestamp};
+use latitude_types::{Error, Reason};
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::Cluster;
 use crate::cluster::discovery::call_timeout;
-use crate::cluster::{Cluster, liveness};
 use crate::kv::{Kv, meta};
-
-const _: () = assert!(LEVEL == RELEASE_0_6_LEVEL, "a new feature level needs a marker of its own");
-
-/// The time for all nodes to read the marker, before the ids of HTTP writes change.
-///
-/// HAZARD: a node that replies to [`check_nodes`], and then cannot read the directory for this long, still derives the
-/// ids of level 6. A write that reaches both it and another node may apply twice.
-const NOTICE_MS: u64 = 600_000;
 
 /// Checks that all these nodes support level `needed` now, and returns the highest level that they all support.
 /// An earlier greeting proves nothing, because the node may have been rolled back since.
@@ -51,24 +41,20 @@ async fn check_node(cluster: &Cluster, node: &NodeRecord, needed: u32) -> Result
             let message = format!("{} runs an older version: upgrade it first", node.id);
             Err(Error::new(Reason::NotEnabled, message))
         }
-        None => Err(liveness::version_unknown(node.id)),
+        None => {
+            let message = format!(
+                "the version of {} is unknown because it has been unreachable: start or reconnect it, then retry",
+                node.id
+            );
+            Err(Error::new(Reason::Unreachable, message))
+        }
     }
 }
 
-/// Writes the marker of a level that [`check_nodes`] has returned.
-pub(super) async fn enable(
-    kv: &Kv,
-    level: u32,
-    retries_since: Timestamp,
-    deadline: Instant,
-) -> Result<(), Error> {
-    let (marker, row) = match level {
-        RELEASE_0_6_LEVEL => (key::release_0_6(), retries_since.0.to_string()),
-        RELEASE_0_5_LEVEL => (key::release_0_5(), retries_since.0.to_string()),
-        RETRIES_LEVEL => (key::retries(), retries_since.0.to_string()),
-        _ => (key::regions(), "true".to_owned()),
-    };
-    meta::compare_and_set(kv, &marker, None, row.into_bytes(), deadline).await.map(drop)
+/// Writes the marker of the lowest level, or of one that [`check_nodes`] has returned.
+pub(super) async fn enable(kv: &Kv, level: u32, deadline: Instant) -> Result<(), Error> {
+    let (marker, value) = key::level_marker(level);
+    meta::compare_and_set(kv, &marker, None, value.into(), deadline).await.map(drop)
 }
 
 /// Enables the features if every node supports them, and returns their level. Safe to repeat.
@@ -77,8 +63,7 @@ pub(crate) async fn finish(kv: &Kv) -> Result<u32, Error> {
     if directory.enabled_level() < LEVEL {
         let nodes: Vec<_> = directory.nodes().cloned().collect();
         check_nodes(&kv.cluster, &nodes, LEVEL).await?;
-        let retries_since = kv.host.clock.now().await?.plus_ms(NOTICE_MS);
-        enable(kv, LEVEL, retries_since, Instant::now() + meta::WRITE_WITHIN).await?;
+        enable(kv, LEVEL, Instant::now() + meta::WRITE_WITHIN).await?;
         // So that this node's next status shows the result.
         kv.replicas.refresh_catalog().await;
     }

@@ -50,7 +50,7 @@ pub struct NodeConfig {
     pub adversary: bool,
     /// Whether the node waits for a recovery plan before it opens a replica.
     pub recover: bool,
-    /// The highest feature level that `init` enables, at least 6. The simulation uses it to run an unfinished upgrade.
+    /// The highest feature level that `init` enables. The simulation uses it to run an unfinished upgrade.
     pub founding_level: Option<u32>,
 }
 

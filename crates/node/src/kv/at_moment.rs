@@ -69,9 +69,7 @@ struct Parts {
 impl Parts {
     /// Adds a reply, and returns its result unless it must run again.
     fn add(&mut self, reply: v1::Reply) -> Result<Option<v1::reply::Result>, Error> {
-        let ignored = || {
-            Error::new(Reason::NotEnabled, "a replica has ignored the moment: upgrade all nodes")
-        };
+        let ignored = || Error::new(Reason::Internal, "the reply of a replica has no moment");
         let v1::MomentReply { moment, run_again, exact } = reply.moment.ok_or_else(ignored)?;
         let moment = Moment::decode(&moment)?;
         self.agree &= !run_again && (self.count == 0 || moment.time() == self.moment.time());

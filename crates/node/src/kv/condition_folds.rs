@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use latitude_directory::GROWTH_LEVEL;
 use latitude_range::{Condition, Expected, Op, Precondition};
 use latitude_types::{Key, KeyspaceId, OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -132,10 +131,10 @@ async fn request_fold(kv: &Kv, range: RangeId, last: Timestamp) -> bool {
     up_to.advance(own, last);
     match handle.group.leadership().leader.map(|leader| leader.node) {
         Some(leader) if leader == own => kv.streams.propose_fold(range, up_to).await.is_ok(),
-        Some(leader) if kv.cluster.catalog.current().enabled_level() >= GROWTH_LEVEL => {
+        Some(leader) => {
             kv.streams.mark_awaited();
             kv.cluster.peers.fold(leader, range, &up_to).await.is_ok()
         }
-        _ => false,
+        None => false,
     }
 }

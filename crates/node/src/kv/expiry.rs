@@ -103,7 +103,7 @@ impl Kv {
 
 /// Expires keys until the node stops.
 pub(crate) async fn run(kv: Arc<Kv>) {
-    kv.cluster.catalog.wait_for(|directory| directory.has_expiry().then_some(())).await;
+    kv.cluster.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
     tokio::join!(detect_pauses(&kv), follow_new(&kv), retry_kept(&kv), hints::hint_snapshots(&kv));
 }
 

@@ -33,7 +33,7 @@ use super::deadlines::give_up_at;
 use super::request::Request;
 use super::serve::Answer;
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
-use super::{Kv, features, quorum, router, values};
+use super::{Kv, quorum, router, values};
 use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 use crate::host::frames::gather::NEAR;
 
@@ -60,7 +60,6 @@ pub(super) fn read<'a>(
     started: Instant,
 ) -> BoxFuture<'a, Result<v1::Reply, Error>> {
     Box::pin(async move {
-        features::check(&kv.cluster)?;
         let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
         let give_up = give_up_at(&kv.cluster, request.deadline, started);
         let read = Read { kv, command, request, keyspace, give_up };

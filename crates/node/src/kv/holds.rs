@@ -49,8 +49,7 @@ pub(super) async fn run(kv: Arc<Kv>) {
 
 /// An application may have had a keyspace of that name before there were consumers.
 fn has_consumers(directory: &Directory) -> bool {
-    directory.has_expiry()
-        && directory.keyspace(CONSUMERS, None).is_ok_and(|keyspace| keyspace.log_only)
+    directory.keyspace(CONSUMERS, None).is_ok_and(|keyspace| keyspace.log_only)
 }
 
 fn add_marks(holds: &mut Holds, kv: &Kv, directory: &Directory) {

@@ -198,14 +198,6 @@ impl Operation {
         self.ttl().map(Extension::ttl).into_iter().chain(transaction).collect()
     }
 
-    /// Whether it is a write that older versions cannot apply.
-    pub(crate) fn has_new_format(&self) -> bool {
-        matches!(
-            self,
-            Self::Write { ttl: Some(_), .. } | Self::Write { op: Op::Lock(_) | Op::Transact, .. }
-        )
-    }
-
     /// The operation's name, for metrics and logs.
     pub(crate) fn name(&self) -> &'static str {
         match self {

@@ -39,7 +39,7 @@ use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
-use crate::kv::{at_moment, condition_folds, features, get_many, lookup, quorum};
+use crate::kv::{at_moment, condition_folds, get_many, lookup, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -80,10 +80,6 @@ impl Kv {
             } else {
                 admit_session(self, session, until).await?;
             }
-        }
-        features::check_operation(&self.cluster, command)?;
-        if request.operation.has_new_format() {
-            features::enable(self, give_up_at(&self.cluster, request.deadline, started)).await?;
         }
         if let Some(folds) = condition_folds::before_write(self, request, keyspace.id, started) {
             folds.await;

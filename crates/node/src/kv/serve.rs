@@ -11,7 +11,6 @@
 use std::time::Duration;
 
 use latitude_consistency::{Route, Token};
-use latitude_directory::REGIONS_LEVEL;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, EXACT_RANGES_MAX, Error, Outcome, Reason, SESSION_RANGES_MAX};
@@ -127,10 +126,6 @@ impl Serving<'_> {
         let directory = self.kv.cluster.catalog.current();
         directory.retired().remove_from(&mut deps);
         if deps.log.is_empty() && deps.floors.is_empty() {
-            return deps;
-        }
-        if directory.enabled_level() < REGIONS_LEVEL {
-            deps.downgrade();
             return deps;
         }
         deps.name_keyspaces(|range| directory.floor_id(range));

@@ -33,7 +33,7 @@ use futures::future::{AbortHandle, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consistency::Token;
-use latitude_directory::{GROWTH_LEVEL, KeyspaceRecord, REGIONS_LEVEL};
+use latitude_directory::KeyspaceRecord;
 use latitude_range::{Position, Since};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -47,7 +47,7 @@ use self::frame::{Frame, SharedEvent};
 use self::held::HeldKeys;
 use self::poll::Polled;
 use self::shared::{Member, Reader};
-use super::{Kv, features, lookup, sessions, values};
+use super::{Kv, lookup, sessions, values};
 use crate::streams::unmet_logs;
 
 /// An idle watch sends a frame at this interval.
@@ -125,12 +125,7 @@ impl Watch {
     /// Validates a request. The watch reads nothing before [`Self::next`].
     pub(crate) async fn parse(kv: &Kv, request: v1::WatchRequest) -> Result<Self, Error> {
         let name = if request.keyspace.is_empty() { lookup::DEFAULT } else { &request.keyspace };
-        let keyspace = lookup::keyspace(&kv.replicas, name).await;
-        // An observer takes an unknown keyspace `locks` for a free lock, so a missing feature must be reported first.
-        if keyspace.as_ref().err().is_none_or(|error| error.reason == Reason::KeyspaceUnknown) {
-            features::check(&kv.cluster)?;
-        }
-        let keyspace = keyspace?;
+        let keyspace = lookup::keyspace(&kv.replicas, name).await?;
         let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
         if request.end.iter().chain([&request.start]).any(|bound| bound.len() > KEY_LEN_MAX + 1) {
             let message =
@@ -150,8 +145,7 @@ impl Watch {
             position = Position::new(cluster, keyspace.id, span.clone(), Since::Start);
             next.events.push(values::reset(&span));
         }
-        position.encodes_unfolded |= !level.writes_through_log()
-            && kv.cluster.catalog.current().enabled_level() >= REGIONS_LEVEL;
+        position.encodes_unfolded |= !level.writes_through_log();
         let session = match &request.token[..] {
             [] => Token::new(cluster),
             token if Token::decode(token).is_ok_and(|old| cluster.succeeds(old.cluster)) => {
@@ -439,9 +433,7 @@ impl Watch {
             return (Vec::new(), true);
         }
         if self.position.mark_count() > WHOLE_MARKS_MAX {
-            if self.repeats_position
-                && self.kv.cluster.catalog.current().enabled_level() >= GROWTH_LEVEL
-            {
+            if self.repeats_position {
                 let whole = self.position.encode_compact();
                 sent.whole_len = whole.len();
                 return (whole, false);

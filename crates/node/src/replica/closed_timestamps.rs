@@ -8,7 +8,7 @@
 //!
 //! A range that was recently read on this node is refreshed periodically, so that its reads can prove a staleness bound.
 //! The requests of all due ranges are sent together, in one frame per node. [`idle`] keeps the other ranges up with the
-//! newest commit. Below feature level 9, a range that was recently written is refreshed instead.
+//! newest commit.
 
 pub(super) mod stored;
 
@@ -18,26 +18,22 @@ use std::time::Duration;
 use futures::FutureExt;
 use latitude_consensus::LogPosition;
 use latitude_consistency::{AppliedPosition, Closed, ClosedTimes};
-use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
+use latitude_types::{Error, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::stored::StoredClosed;
-use super::{Replicas, idle};
+use super::Replicas;
 use crate::replica::proposer::not_leader;
 use crate::replica::single_flight::SingleFlight;
 
 /// How often closed timestamps in use are refreshed.
 pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(150);
-/// A range counts as in use for this long after a read or write.
+/// A range counts as in use for this long after a read.
 const IN_USE: Duration = Duration::from_secs(10);
 /// The most recently read ranges refreshed in one pass. If there are more, they take turns, and a read that
 /// needs a newer timestamp requests one.
 const READ_MAX: usize = 32;
-/// Ranges that were written but not read are refreshed only while there are at most this many, including those that are
-/// written continuously. A refresh costs as much as a write, pauses the leader's batching, and saves only the first read
-/// a request.
-const UNREAD_MAX: usize = 16;
 
 /// The closed timestamps of one replica. Clones are cheap and share their state.
 #[derive(Clone)]
@@ -54,18 +50,6 @@ struct State {
     stored_time: Timestamp,
     /// The last sequential read.
     read: Option<Instant>,
-    /// The last commit timestamp seen applied, and when.
-    written: Option<(CommitTimestamp, Instant)>,
-}
-
-/// The reason to refresh a replica's closed timestamp.
-enum Usage {
-    Read,
-    /// Written recently, but not since the last pass.
-    Written,
-    /// Written since the last pass. Each applied commit timestamp serves as a closed one.
-    Busy,
-    None,
 }
 
 impl ClosedTimestamps {
@@ -143,26 +127,6 @@ impl ClosedTimestamps {
     }
 }
 
-impl State {
-    fn usage(&mut self, last_commit_ts: CommitTimestamp, now: Instant) -> Usage {
-        let recent = |at: Instant| now.saturating_duration_since(at) < IN_USE;
-        // On the first pass, the last applied entry counts as just written.
-        let moved = self.written.is_none_or(|(commit_ts, _)| commit_ts != last_commit_ts);
-        if moved {
-            self.written = Some((last_commit_ts, now));
-        }
-        if self.read.is_some_and(recent) {
-            Usage::Read
-        } else if last_commit_ts > CommitTimestamp::ZERO
-            && self.written.is_some_and(|(_, at)| recent(at))
-        {
-            if moved { Usage::Busy } else { Usage::Written }
-        } else {
-            Usage::None
-        }
-    }
-}
-
 fn place(position: LogPosition) -> AppliedPosition {
     AppliedPosition { term: position.term, index: position.index }
 }
@@ -171,18 +135,8 @@ fn place(position: LogPosition) -> AppliedPosition {
 pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut last = RangeId(0);
     move || {
-        let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
-        let mut busy = 0;
-        for handle in replicas.awake() {
-            let (_, last_commit_ts) = handle.group.applied_position();
-            let usage = handle.closed_timestamps.state().usage(last_commit_ts, now);
-            match usage {
-                Usage::Read => read.push(handle),
-                Usage::Written => unread.push(handle),
-                Usage::Busy => busy += 1,
-                Usage::None => {}
-            }
-        }
+        let mut read = replicas.awake();
+        read.retain(|handle| handle.closed_timestamps.was_read_recently());
         if read.len() > READ_MAX {
             let done = read.partition_point(|handle| handle.id() <= last);
             read.rotate_left(done);
@@ -190,9 +144,6 @@ pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
             last = read[READ_MAX - 1].id();
         }
         read.iter().for_each(|handle| handle.closed_timestamps.nudge());
-        if unread.len() + busy <= UNREAD_MAX && !idle::is_enabled(&replicas) {
-            unread.iter().for_each(|handle| handle.closed_timestamps.nudge());
-        }
     }
 }
 

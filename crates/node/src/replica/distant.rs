@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use latitude_consensus::{LeaderToken, LogPosition, Role};
-use latitude_directory::REGIONS_LEVEL;
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, Generation, NodeId, RangeId, Reason, ReplicaId, Timestamp};
 
@@ -27,14 +26,13 @@ const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
 struct Pair {
     round_trip: Duration,
     shares_region: bool,
-    enabled_level: u32,
     uses_leases: bool,
 }
 
 impl Pair {
     fn uses_offers(self) -> bool {
         let is_distant = self.round_trip >= ROUND_TRIP_MIN && !self.shares_region;
-        is_distant && self.enabled_level >= REGIONS_LEVEL && !self.uses_leases
+        is_distant && !self.uses_leases
     }
 }
 
@@ -44,7 +42,6 @@ pub(crate) fn uses_offers(cluster: &Cluster, node: NodeId) -> bool {
     let pair = Pair {
         round_trip: cluster.peers.state(node).round_trip.unwrap_or_default(),
         shares_region: directory.node(node).is_none_or(|peer| peer.region == *region),
-        enabled_level: directory.enabled_level(),
         uses_leases: cluster.leases.any_promised([node]),
     };
     pair.uses_offers()
@@ -112,17 +109,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_distant_regions_of_an_upgraded_cluster_without_leases_use_offers() {
-        let distant = Pair {
-            round_trip: ROUND_TRIP_MIN,
-            shares_region: false,
-            enabled_level: REGIONS_LEVEL,
-            uses_leases: false,
-        };
+    fn only_distant_regions_without_leases_use_offers() {
+        let distant = Pair { round_trip: ROUND_TRIP_MIN, shares_region: false, uses_leases: false };
         assert!(distant.uses_offers());
         assert!(!Pair { round_trip: ROUND_TRIP_MIN / 2, ..distant }.uses_offers());
         assert!(!Pair { shares_region: true, ..distant }.uses_offers());
-        assert!(!Pair { enabled_level: REGIONS_LEVEL - 1, ..distant }.uses_offers());
         assert!(!Pair { uses_leases: true, ..distant }.uses_offers());
     }
 }

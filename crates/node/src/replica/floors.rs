@@ -4,7 +4,7 @@
 //! a closed timestamp, which needs the range's quorum. So the node closes these timestamps before a request needs them,
 //! and stores them. It can then serve its rows in a region that is cut off, also after a restart.
 //!
-//! From feature level 9 on, [`super::idle`] usually closes them first, a hundred times as fast.
+//! [`super::idle`] usually closes them first, a hundred times as fast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -21,7 +21,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::{Configuration, LeaderToken};
 use latitude_consistency::{AppliedPosition, Closed, closed_up_to};
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_types::{CommitTimestamp, NodeId, RangeId, ReplicaId, Timestamp};
 use tokio::time::timeout;
 
@@ -52,18 +51,13 @@ struct Asked {
     tally: Tally,
 }
 
-/// Whether all nodes answer the questions.
-pub(super) fn is_enabled(replicas: &Replicas) -> bool {
-    replicas.cluster.catalog.current().enabled_level() >= RELEASE_0_6_LEVEL
-}
-
 /// The periodic job that closes a timestamp in the replicas that are behind the newest commit.
 pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut turns = Turns::default();
     // The target and the count of opened replicas, when no replica was behind.
     let mut finished = None;
     move || {
-        if !is_enabled(&replicas) || !may_take_part(&replicas) {
+        if !may_take_part(&replicas) {
             return;
         }
         let (opened, mut awake) = (replicas.opened(), replicas.awake());

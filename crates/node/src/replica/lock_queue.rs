@@ -31,12 +31,13 @@ struct Ticket {
     attempt: Attempt,
 }
 
-/// The arrival times by which a write is ordered.
+/// The facts by which a write is ordered.
 #[derive(Clone, Copy)]
 pub(crate) struct Rank {
-    pub(crate) as_waiter: Timestamp,
-    /// Set for a Prepare. No range may have a later `as_waiter` for it, or a deadlock could go unnoticed.
-    pub(crate) as_holder: Option<Timestamp>,
+    /// A Prepare must have the same arrival in all ranges, or a deadlock could go unnoticed.
+    pub(crate) arrival: Timestamp,
+    /// Whether it is a Prepare.
+    pub(crate) takes_locks: bool,
 }
 
 /// The waiting writes of one replica.
@@ -62,7 +63,7 @@ struct State {
     by_key: BTreeMap<Key, BTreeMap<Ticket, bool>>,
     /// The writes with conditions on spans.
     spans: BTreeMap<Ticket, SpanSet>,
-    /// The latest [`Rank::as_holder`] among the attempts of each transaction.
+    /// The latest [`Rank::arrival`] among the attempts of each transaction.
     holders: BTreeMap<OperationId, Timestamp>,
     /// The number of reservations of each key.
     reserved: BTreeMap<Key, usize>,
@@ -135,9 +136,9 @@ impl LockQueue {
         let (sender, stage) = watch::channel(Stage::Waiting);
         let mut state = self.state.lock();
         state.attempts += 1;
-        let ticket = Ticket { arrival: rank.as_waiter, attempt: (id, state.attempts) };
+        let ticket = Ticket { arrival: rank.arrival, attempt: (id, state.attempts) };
         state.stages.insert(ticket.attempt, sender);
-        if let Some(arrival) = rank.as_holder {
+        if let Rank { arrival, takes_locks: true } = rank {
             let latest = state.holders.entry(id).or_insert(arrival);
             *latest = arrival.max(*latest);
         }
@@ -152,7 +153,7 @@ impl LockQueue {
             ticket,
             accesses: merged,
             spans: accesses.spans.clone(),
-            takes_locks: rank.as_holder.is_some(),
+            takes_locks: rank.takes_locks,
             stage,
         }
     }
@@ -395,11 +396,11 @@ mod tests {
     }
 
     fn prepare(arrival: u64) -> Rank {
-        Rank { as_waiter: Timestamp(arrival), as_holder: Some(Timestamp(arrival)) }
+        Rank { arrival: Timestamp(arrival), takes_locks: true }
     }
 
     fn plain(arrival: u64) -> Rank {
-        Rank { as_holder: None, ..prepare(arrival) }
+        Rank { takes_locks: false, ..prepare(arrival) }
     }
 
     fn waits(place: &Place<'_>) -> bool {

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::REGIONS_LEVEL;
-
 use super::Replicas;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,10 +24,6 @@ pub(crate) fn watch(replicas: &Arc<Replicas>) {
 fn update(replicas: &Replicas, visited: &mut Option<u64>) {
     let (host, directory) = (&replicas.host, replicas.cluster.catalog.current());
     let room = replicas.shared.log_room();
-    // Older nodes do not report their positions. A node that is starting does not know the level yet.
-    if directory.version() > 0 && directory.enabled_level() < REGIONS_LEVEL {
-        return room.set(0);
-    }
     if visited.replace(directory.version()) != Some(directory.version()) {
         let leaving = directory
             .ranges()

@@ -30,7 +30,7 @@ pub(crate) fn demand_of(
     let directory = replicas.cluster.catalog.current();
     let shares_keys = |range| match directory.range(range) {
         Some(record) => Some(may_be_child(record) && has_start(handle, record)),
-        None if replicas.cluster.catalog.is_dropped(range) => Some(false),
+        None if directory.was_range_dropped(range) => Some(false),
         None => replicas.get(range).map(|_| false),
     };
     let RequiredEntries { own, floor } =
@@ -70,7 +70,7 @@ impl<'a> Logs<'a> {
             let holder = self.replicas.get(entry.range).or_else(|| {
                 let Some(record) = self.directory.range(entry.range) else {
                     // An unknown range may have split off any replica (pitfall B11).
-                    if !self.replicas.cluster.catalog.is_dropped(entry.range) {
+                    if !self.directory.was_range_dropped(entry.range) {
                         floors.raise_common(entry.commit_ts);
                     }
                     return None;

@@ -19,7 +19,6 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
-use latitude_directory::{REGIONS_LEVEL, RELEASE_0_6_LEVEL};
 use latitude_probe::InjectedBug;
 use latitude_range::{
     Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType, has_folded,
@@ -290,7 +289,7 @@ impl FoldState {
         let mut changes: Vec<_> =
             missing_origins(handle, &origins).into_iter().map(Body::Admit).collect();
         if changes.is_empty() {
-            changes.extend(missing_rules(cluster, handle, self.backlog));
+            changes.extend(missing_rules(handle, self.backlog));
         }
         self.has_origin_work = !changes.is_empty();
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
@@ -381,10 +380,10 @@ fn propose(handle: &Replica, segments: Vec<Segment>) -> BoxFuture<'static, Resul
     })
 }
 
-/// Returns the entry that begins the newest rules for folds that all nodes support, if a range needs it.
+/// Returns the entry that begins the newest rules for folds, if a range needs it.
 ///
 /// Replacing dependencies only saves reads. So a range that lacks nothing else stays quiet until it has deltas.
-fn missing_rules(cluster: &Cluster, handle: &Replica, backlog: Backlog) -> Option<Body> {
+fn missing_rules(handle: &Replica, backlog: Backlog) -> Option<Body> {
     if !handle.has_streams() || handle.record.value_type != ValueType::Register {
         return None;
     }
@@ -393,11 +392,7 @@ fn missing_rules(cluster: &Cluster, handle: &Replica, backlog: Backlog) -> Optio
     if rules.folds_replace_deps || !lacks_level && backlog == Backlog::Empty {
         return None;
     }
-    match cluster.catalog.current().enabled_level() {
-        RELEASE_0_6_LEVEL.. => Some(Body::ReplaceDeps),
-        REGIONS_LEVEL.. if lacks_level => Some(Body::RaiseLevel(LOSING_FOLDS_LEVEL)),
-        _ => None,
-    }
+    Some(Body::ReplaceDeps)
 }
 
 /// Returns the range's first replicas that are not origins yet. The controller admits later replicas, once

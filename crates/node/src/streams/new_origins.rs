@@ -1,7 +1,7 @@
 //! Advances the watermarks of new origins before this node has subscribed to them, by [`UsedAdmissions`].
 //!
 //! This serves the origins that it has not followed as [newcomers](super::newcomers): those of a new range or a new
-//! replica, and all below feature level 8.
+//! replica.
 
 use latitude_streams::UsedAdmissions;
 use latitude_types::{NodeId, RangeId, Timestamp};

@@ -4,12 +4,10 @@
 //!   configuration applied ─▶ stream followed ─▶ confirmed to the leader ─▶ admission applied ─▶ deltas visible
 //! ```
 //!
-//! The rule is [`latitude_streams::Watermarks::follow_newcomer`]. An older version refuses the subscription, which would
-//! stop its V in all ranges. So this needs feature level 8.
+//! The rule is [`latitude_streams::Watermarks::follow_newcomer`].
 
 use std::sync::Arc;
 
-use latitude_directory::RELEASE_0_5_LEVEL;
 use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::{State, Streams};
@@ -22,15 +20,11 @@ const STALLED_MS: u64 = 1_000;
 impl Streams {
     /// Follows the newcomers among a range's recorded members. The leader's polls repeat this until all are admitted.
     pub(super) fn track_newcomers(&self, replicas: &Replicas, handle: &Replica) {
-        if replicas.cluster.catalog.current().enabled_level() < RELEASE_0_5_LEVEL {
-            return;
-        }
         // Read this time first, so that the origins include every admission up to it.
         let (range, complete) = (handle.id(), handle.complete_up_to().time);
         let origins = Arc::clone(&handle.group.origins().borrow());
         self.on_folded(range, &origins);
         let mut state = self.state();
-        state.follows_newcomers = true;
         // The clock is above the dependencies of all sessions that have passed their checks under this lock.
         let clock = self.inner.clock.hybrid().peek();
         self.follow_newcomers(&mut state, range, complete, |_| clock);
@@ -52,7 +46,7 @@ impl Streams {
         complete: Timestamp,
         waived: impl Fn(NodeId) -> Timestamp,
     ) {
-        let Some(origins) = state.folded.get(&range).filter(|_| state.follows_newcomers) else {
+        let Some(origins) = state.folded.get(&range) else {
             return;
         };
         let is_origin = |node| origins.iter().any(|origin| origin.node == node);
@@ -100,7 +94,6 @@ mod tests {
         let (early, mut rows) = (Delta { admitted, ..delta(NEW, MOVED, 60) }, Batch::new());
         rows.put(Column::Stream, key::stream::delta(NEW, early.origin_ts), early.encode());
         let streams = streams(&store(rows));
-        streams.state().follows_newcomers = true;
         streams.set_members(MOVED, 1, [HERE, NEW]);
         streams.open_range(MOVED, &origins(MOVED, &[(HERE, 1)]), false);
         streams

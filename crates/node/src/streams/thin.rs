@@ -118,7 +118,7 @@ impl latitude_consensus::DeltaSource for WithStreams {
             }
             Evidence::Report => reported(origin),
         };
-        ThinEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
+        ThinEntry::of(entry, held)
     }
 
     fn restore(&self, range: RangeId, entry: &ThinEntry) -> Option<Bytes> {

@@ -27,8 +27,6 @@ impl Operation {
 pub enum Protocol {
     /// The voter in the client's region completes the quorum.
     NearbyVoter,
-    /// The leader collects every quorum, as it does until an upgrade is finished.
-    Leader,
     /// The leader collects the quorum of a write, and reads under its lease.
     Lease,
 }

@@ -44,7 +44,7 @@ fn a_delay_must_be_long_and_four_times_that_of_a_peer() {
 
 #[test]
 fn half_of_the_peers_that_report_must_be_faster() {
-    assert!(verdict(SLOW, &[]).is_none(), "it is alone, or its peers run an older release");
+    assert!(verdict(SLOW, &[]).is_none(), "it is alone, or has no reports of its peers");
     assert!(verdict(SLOW, &[FAST, SLOW, SLOW]).is_none());
     assert!(verdict(SLOW, &[FAST, SLOW]).is_some());
 }

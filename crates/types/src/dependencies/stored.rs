@@ -4,8 +4,7 @@
 //!   seen │ count │ entries without a keyspace │ heading, its entries │ heading, its entries … │ common floor
 //! ```
 //!
-//! An entry is (range, epoch, commit timestamp). A heading has the same layout: (0, keyspace, its floor). Nodes write
-//! headings only from feature level 6 on.
+//! An entry is (range, epoch, commit timestamp). A heading has the same layout: (0, keyspace, its floor).
 
 use std::collections::BTreeSet;
 

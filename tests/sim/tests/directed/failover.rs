@@ -13,11 +13,9 @@ use super::script::{SECOND, layout, play, put, regions, split_at};
 
 #[test]
 fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failover() {
-    // The voter that is behind has the higher id in one run, and the lower id in the other. At level 8, a voter with
-    // the higher id compares the logs, because the other may be too old to outbid it. All others are outbid.
-    for (place, level, elections) in [(1, 8, 1), (2, 8, 2), (1, 9, 2), (2, 9, 2)] {
-        let layout = Layout { founding_level: Some(level), ..regions(1) };
-        play(layout, split_at(&[]), async move |test| {
+    // The voter that is behind has the higher id in one run, and the lower id in the other. It is outbid in both.
+    for place in [1, 2] {
+        play(regions(1), split_at(&[]), async move |test| {
             let nodes = test.nodes_of("k").await?;
             let (leader, ahead, behind) = (nodes[0], nodes[place], nodes[3 - place]);
             // A full disk puts the voter last in line.
@@ -36,10 +34,10 @@ fn a_voter_that_missed_the_first_write_to_an_idle_range_does_not_delay_the_failo
             test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
             ensure!(test.strict().get("k").await?.value.is_some());
 
-            // The elections end with the full voter, and one more term transfers the range from it.
+            // Two elections end with the full voter, and one more term transfers the range from it.
             sleep(4 * SECOND).await;
             let after = test.range_of("k").await?;
-            let wasted_no_term = after.term == before.term + elections + 1;
+            let wasted_no_term = after.term == before.term + 3;
             ensure!(after.leader == behind && wasted_no_term, "{before:?} became {after:?}");
             Ok(())
         });

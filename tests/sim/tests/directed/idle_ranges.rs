@@ -204,32 +204,31 @@ fn a_learner_and_the_voters_of_a_large_range_close_it_too() {
 }
 
 #[test]
-fn no_range_wakes_beside_a_busy_one_and_an_idle_cluster_sends_no_more_than_before() {
-    let [before, now] = [Some(8), None].map(|founding_level| {
-        let sent = Rc::new(Cell::new(0));
-        let result = Rc::clone(&sent);
-        let layout = Layout { founding_level, ..layout(5, 3) };
-        play(layout, split_at(&["m", "n", "o", "p"]), async move |script| {
-            let replicas = script.until_quiet().await?;
-            let watch = async {
-                for _ in 0..100 {
-                    let awake = replicas - script.on(quiet).await;
-                    ensure!(awake <= 3, "{awake} replicas are awake");
-                    sleep(20 * MS).await;
-                }
-                Ok(())
-            };
-            beside_writes(script, watch).await?;
-            script.until_quiet().await?;
+fn no_range_wakes_beside_a_busy_one_and_the_cluster_is_as_idle_afterwards_as_before() {
+    play(layout(5, 3), split_at(&["m", "n", "o", "p"]), async move |script| {
+        let sent_while_idle = async || {
             let start = script.on(|cluster| cluster.bytes_between_nodes()).await;
             sleep(10 * SECOND).await;
-            result.set(script.on(|cluster| cluster.bytes_between_nodes()).await - start);
+            script.on(|cluster| cluster.bytes_between_nodes()).await - start
+        };
+        let replicas = script.until_quiet().await?;
+        let before = sent_while_idle().await;
+        let watch = async {
+            for _ in 0..100 {
+                let awake = replicas - script.on(quiet).await;
+                ensure!(awake <= 3, "{awake} replicas are awake");
+                sleep(20 * MS).await;
+            }
             Ok(())
-        });
-        sent.get()
+        };
+        beside_writes(script, watch).await?;
+        script.until_quiet().await?;
+        let after = sent_while_idle().await;
+        println!("{before} bytes before the writes, {after} after them");
+        // The periodic messages have different phases.
+        ensure!(after <= before + before / 20, "{after} bytes instead of {before}");
+        Ok(())
     });
-    // The periodic messages have different phases.
-    assert!(now <= before + before / 20, "{now} bytes instead of {before}");
 }
 
 /// One region with the timing of distant ones, so that a delay of a second causes no timeout.

@@ -43,22 +43,13 @@ fn overwrite(cluster: &mut Cluster, key: &'static str) {
 }
 
 #[test]
-fn the_rule_begins_with_the_first_delta_at_level_9_and_replicas_stay_equal_through_sweeps() {
+fn replicas_stay_equal_through_sweeps() {
     // Long ticks make the lifetime of a tombstone cheap.
     let tick = Duration::from_millis(40);
     let layout = Layout { tick, near: (tick, tick), ..Layout::three_regions(181) };
-    let mut cluster = cluster_of(Layout { founding_level: Some(8), ..layout });
+    let mut cluster = cluster_of(layout);
     overwrite(&mut cluster, KEYS[0]);
-    assert_rules(&cluster, [false; 4]);
-
-    // An idle range gets no entry, now or later.
-    run_near(
-        &mut cluster,
-        1,
-        |host| async move { Ok(host.client.admin().finish_upgrade().await?) },
-    );
-    cluster.run_for(5 * SECOND).unwrap();
-    assert_rules(&cluster, [false; 4]);
+    assert_rules(&cluster, [true; 4]);
 
     // Node 3 applies these entries with an empty table, and the others with a warm one.
     cluster.crash(3, Crash::PowerLost);
@@ -66,7 +57,6 @@ fn the_rule_begins_with_the_first_delta_at_level_9_and_replicas_stay_equal_throu
     cluster.run_for(10 * SECOND).unwrap();
     overwrite(&mut cluster, KEYS[0]);
     overwrite(&mut cluster, KEYS[1]);
-    assert_rules(&cluster, [true, true, false, false]);
 
     assert_eq!(cluster.rows(1).unwrap().deleted, 2);
     for _ in 0..16 {

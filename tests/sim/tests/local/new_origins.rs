@@ -32,19 +32,14 @@ const CHECKPOINT: Duration = Duration::from_millis(1_200);
 /// Long enough for a stretch to arrive, and too short for an election.
 const DELIVERY: Duration = Duration::from_millis(150);
 
-/// The feature levels without and with following newcomers.
-const UPGRADING: u32 = 7;
-const UPGRADED: u32 = 8;
-
 struct Move {
     cluster: Cluster,
     range: RangeId,
 }
 
 impl Move {
-    fn prepare(value_type: wire::ValueType, level: u32) -> Self {
-        let mut cluster =
-            Cluster::new(Layout { nodes: 4, founding_level: Some(level), ..Layout::coarse(760) });
+    fn prepare(value_type: wire::ValueType) -> Self {
+        let mut cluster = Cluster::new(Layout { nodes: 4, ..Layout::coarse(760) });
         cluster.init().unwrap();
         let range = run_near(&mut cluster, LEADER, |host| async move {
             let admin = host.client.admin();
@@ -179,7 +174,7 @@ fn get(range: u32) -> Operation {
 
 /// Checks the sessions of a node that has seen the new origin's stream beyond the admission, in another range.
 fn probe_after_a_late_admission(reach: Reach) -> Move {
-    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADING);
+    let mut moving = Move::prepare(wire::ValueType::Register);
     let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
     moving.admit_without(READER);
     moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
@@ -203,7 +198,7 @@ fn a_node_that_is_cut_off_after_an_admission_serves_its_sessions_also_after_a_re
 
 #[test]
 fn m40_a_write_of_a_new_origin_blocks_no_member_that_is_cut_off_at_the_admission() {
-    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let mut moving = Move::prepare(wire::ValueType::Register);
     let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
     let token = moving.write_before_reader_admits();
     moving.admit_at_reader_in_a_cut(CHECKPOINT);
@@ -215,7 +210,7 @@ fn m40_a_write_of_a_new_origin_blocks_no_member_that_is_cut_off_at_the_admission
 
 #[test]
 fn a_member_that_is_cut_off_before_the_admission_serves_its_sessions_and_keeps_early_writes() {
-    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let mut moving = Move::prepare(wire::ValueType::Register);
     let probes = moving.probe(new_sessions(), Reach::All, WITHIN);
     let token = moving.write_before_reader_admits();
     moving.cluster.run_for(DELIVERY).unwrap();
@@ -230,21 +225,9 @@ fn a_member_that_is_cut_off_before_the_admission_serves_its_sessions_and_keeps_e
     moving.send(READER, get(MOVED), &token).unwrap();
 }
 
-#[test]
-fn a_finished_upgrade_lets_members_follow_a_newcomer() {
-    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADING);
-    run_near(&mut moving.cluster, LEADER, |host| async move {
-        Ok(host.client.admin().finish_upgrade().await?)
-    });
-    let token = moving.write_before_reader_admits();
-    moving.admit_at_reader_in_a_cut(DELIVERY);
-    moving.probe_in_a_cut(Vec::new());
-    moving.send(READER, get(MOVED), &token).unwrap();
-}
-
 /// Runs a move until `READER` follows `NEW`, with which it shares no other range. Also returns its sessions.
 fn follow_a_stranger() -> (Move, Vec<Probe>) {
-    let mut moving = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let mut moving = Move::prepare(wire::ValueType::Register);
     run_near(&mut moving.cluster, LEADER, |host| async move {
         let admin = host.client.admin();
         let shared = RangeId(admin.ranges(&PROBED.keyspace_of(MOVED)).await?[1].range_id);
@@ -292,16 +275,14 @@ fn an_unreachable_newcomer_stalls_no_stream_and_blocks_no_session() {
 
 #[test]
 fn the_writes_of_an_origin_become_visible_while_it_does_not_know_of_an_admission() {
-    for level in [UPGRADING, UPGRADED] {
-        let mut moving = Move::prepare(wire::ValueType::Register, level);
-        moving.admit_without(NEW);
-        moving.run_until_admitted_at(READER);
-        let token = moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
-        for range in [SHARED, MOVED] {
-            moving.send(READER, get(range), &token).unwrap();
-        }
-        assert!(!moving.is_admitted_at(NEW), "the admission is not late");
+    let mut moving = Move::prepare(wire::ValueType::Register);
+    moving.admit_without(NEW);
+    moving.run_until_admitted_at(READER);
+    let token = moving.send(NEW, put(&first_key(SHARED), "later"), &Bytes::new()).unwrap();
+    for range in [SHARED, MOVED] {
+        moving.send(READER, get(range), &token).unwrap();
     }
+    assert!(!moving.is_admitted_at(NEW), "the admission is not late");
 }
 
 #[test]
@@ -313,7 +294,7 @@ fn a_missing_write_of_a_new_origin_blocks_only_its_range() {
     let remove = |range| {
         Operation::SetRemove(wire::SetRemove { key: first_key(range).into(), element: element() })
     };
-    let mut moving = Move::prepare(wire::ValueType::Set, UPGRADING);
+    let mut moving = Move::prepare(wire::ValueType::Set);
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
     for node in [OLD, LEADER] {
@@ -337,7 +318,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
     let add = |element: &'static str| {
         Operation::SetAdd(wire::SetAdd { key: first_key(MOVED).into(), element: element.into() })
     };
-    let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set, UPGRADING), Bytes::new());
+    let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set), Bytes::new());
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
     for node in [OLD, LEADER] {
@@ -362,7 +343,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
 /// A closed timestamp has no node.
 #[test]
 fn a_replica_that_is_behind_a_sequential_session_names_no_placeholder_node() {
-    let Move { mut cluster, .. } = Move::prepare(wire::ValueType::Register, UPGRADED);
+    let Move { mut cluster, .. } = Move::prepare(wire::ValueType::Register);
     let sequential = |operation| command(&PROBED.keyspace_of(MOVED), Level::Sequential, operation);
     let write_then_read = |cluster: &mut Cluster| {
         run_near(cluster, READER, |host| async move {

@@ -11,7 +11,7 @@ pub(crate) mod readiness;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{Counter, Home, Homes, KeyspaceOptions, REGIONS_LEVEL, key};
+use latitude_directory::{Counter, Home, Homes, KeyspaceOptions, key};
 use latitude_placement::geography::RoundTrips;
 use latitude_placement::{PerRegion, ReplicaSet, home_voters};
 use latitude_rpc::pb::v1;
@@ -154,10 +154,6 @@ fn checked(
     options: &KeyspaceOptions,
 ) -> Result<Home, Error> {
     let directory = cluster.catalog.current();
-    if directory.enabled_level() < REGIONS_LEVEL {
-        let message = "homes are not enabled yet: upgrade every node, then run `latitude admin upgrade finish`";
-        return Err(Error::new(Reason::NotEnabled, message));
-    }
     let prefix = &requested.prefix[..];
     if prefix.len() > PREFIX_LEN_MAX {
         let len = prefix.len();

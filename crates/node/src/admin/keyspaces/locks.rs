@@ -13,7 +13,7 @@ use super::{COMMAND_TIMEOUT, VALUE_LEN, create_keyspace};
 use crate::host::tasks::spawn_detached;
 use crate::kv::lookup::{CONSUMERS, LOCKS};
 use crate::kv::probe::wait_until_served;
-use crate::kv::{Kv, features, quorum};
+use crate::kv::{Kv, quorum};
 
 /// The settings that a keyspace will have, if its first lock creates it. A lock is checked against them before
 /// anything is created.
@@ -76,7 +76,6 @@ async fn create_unless_known(kv: &Kv, keyspace: KeyspaceRecord) -> Result<(), Er
     }
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     quorum::check_meta(&kv.cluster)?;
-    features::enable(kv, deadline).await?;
     let request = v1::CreateKeyspaceRequest {
         name: name.into(),
         group_separator: keyspace.options.group_separator.into(),

@@ -4,14 +4,14 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{KeyspaceOptions, RELEASE_0_5_LEVEL, key};
+use latitude_directory::{KeyspaceOptions, key};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, KeyspaceId, Outcome};
 use tokio::time::Instant;
 
 use crate::admin::invalid;
 use crate::kv::request::ttl_of;
-use crate::kv::{Kv, features, meta};
+use crate::kv::{Kv, meta};
 
 const SEPARATOR_LEN_MAX: usize = 16;
 const KEEP_DELETES: RangeInclusive<Duration> =
@@ -53,14 +53,6 @@ fn max_size(bytes: u64) -> Option<u64> {
     (bytes != 0).then_some(bytes)
 }
 
-/// Rejects a size limit while an older node may run, because that would neither report sizes nor enforce the limit.
-pub(super) fn check_max_size(kv: &Kv, bytes: u64) -> Result<(), Error> {
-    match bytes {
-        0 => Ok(()),
-        _ => features::check_level(&kv.cluster, "size limits", RELEASE_0_5_LEVEL),
-    }
-}
-
 fn default_ttl(ms: u64) -> Result<Option<Duration>, Error> {
     (ms != 0).then(|| ttl_of(ms)).transpose()
 }
@@ -73,19 +65,6 @@ fn keep_deletes(ms: u64) -> Result<Option<Duration>, Error> {
             Err(invalid(format!("cannot keep deletes for {time:?}: use 10 minutes to 30 days")))
         }
     }
-}
-
-/// Fails with `NOT_ENABLED` if there are options that some node does not support. Call it before any change.
-pub(super) async fn enable(
-    kv: &Kv,
-    options: &KeyspaceOptions,
-    deadline: Instant,
-) -> Result<(), Error> {
-    if *options == KeyspaceOptions::default() {
-        return Ok(());
-    }
-    let enabled = features::enable(kv, deadline).await;
-    enabled.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })
 }
 
 /// Writes the rows in which `options` differ from the `known` ones.

@@ -16,12 +16,10 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use latitude_http::{
-    Call, Chunks, Format, IDEMPOTENCY_KEY, OPENAPI_PATH, ROOT, RecentKeys, Refusal,
-};
+use latitude_http::{Call, Chunks, Format, OPENAPI_PATH, ROOT, RecentKeys, Refusal};
 use latitude_range::ValueType;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeyspaceId, Reason, Timestamp};
+use latitude_types::{Error, KeyspaceId, Reason};
 use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -35,7 +33,6 @@ use crate::api::host_names::HostNames;
 use crate::auth::access::Principal;
 use crate::auth::access_log;
 use crate::host::Host;
-use crate::kv::lookup;
 use crate::kv::request::timeout_of;
 
 /// The most log writes with an idempotency key that a node accepts in ten minutes.
@@ -77,12 +74,8 @@ impl HttpApi {
         // A client without credentials gets no memory for a body.
         let body = if head.uri.path() == OPENAPI_PATH { Body::empty() } else { body };
         let (body, _held) = self.bodies.read(body, head.version).await?;
-        let tags_since = match head.headers.contains_key(IDEMPOTENCY_KEY) {
-            true => Box::pin(self.tags_since()).await?,
-            false => None,
-        };
         // Boxed, so that a request allocates only the future of its own kind.
-        let response = match Call::parse(&head, body, principal.name(), tags_since)? {
+        let response = match Call::parse(&head, body, principal.name())? {
             Call::Commands(commands, format) => {
                 return Ok(Box::pin(self.run(connection, principal, commands, format)).await?);
             }
@@ -116,18 +109,6 @@ impl HttpApi {
 
     fn log(&self, principal: &Principal, error: &Error) {
         access_log::call(&self.services.auth, principal, ROOT, Some(error));
-    }
-
-    /// A node that has not read the directory yet waits for it, or it would derive other ids than its peers.
-    async fn tags_since(&self) -> Result<Option<Timestamp>, Error> {
-        let Services { host, cluster, control, replicas, .. } = &*self.services;
-        if cluster.catalog.current().keyspaces().next().is_none() {
-            control.wait_briefly().await;
-            control.get()?;
-            let until = || Instant::now() + host.config.limits.default_timeout;
-            lookup::keyspace_until(replicas, lookup::DEFAULT, None, until).await?;
-        }
-        Ok(cluster.catalog.current().retries_since())
     }
 
     /// Executes one command, or a batch.

@@ -16,7 +16,6 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::FutureExt;
 use latitude_consensus::{Transport, is_large};
-use latitude_directory::REGIONS_LEVEL;
 use latitude_rpc::pb::peer::MessageKind;
 use latitude_types::{Error, NodeId, RangeId, Reason, ReplicaId};
 use tokio::sync::oneshot::error::TryRecvError;
@@ -55,16 +54,11 @@ pub(super) struct Parked {
 }
 
 impl Peers {
-    /// Whether all nodes accept commands in frames.
-    pub(crate) fn forwards_in_frames(&self) -> bool {
-        self.inner.catalog.current().enabled_level() >= REGIONS_LEVEL
-    }
-
     /// Opens the link for small commands, unless it is open. Otherwise the first command for a new leader would wait
     /// two round trips for the handshakes.
     pub(super) fn prepare_forwarding(&self, node: NodeId) {
         let is_open = self.inner.links.lock().contains_key(&(node, Lane::Commands));
-        if !is_open && self.forwards_in_frames() {
+        if !is_open {
             drop(self.open_lane(node, Lane::Commands));
         }
     }

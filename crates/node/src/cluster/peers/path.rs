@@ -337,7 +337,6 @@ impl Peers {
         }
         let reason = match why {
             NoDetour::Forbidden => self.why_forbidden(peer),
-            NoDetour::Unsupported => "the possible relays run an earlier release".into(),
             NoDetour::Full => "the possible relays are full".into(),
             NoDetour::Searching | NoDetour::Off | NoDetour::NoRelay => return,
         };

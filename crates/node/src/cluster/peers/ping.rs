@@ -7,19 +7,18 @@ use latitude_placement::slowness::Speed;
 use latitude_types::{NodeId, Timestamp};
 use rand::Rng;
 
-/// The first byte of a ping. An older release only checks that the body is not empty.
+/// The first byte of a ping.
 const WITH_SUSPECTS: u8 = 1;
 /// The first byte of [`Suspects`].
 const SUSPECTS: u8 = 4;
-/// The first byte of a ping that begins with a commit timestamp. It needs feature level 9: an older release would
-/// mistake the timestamp for a speed.
+/// The first byte of a ping that begins with a commit timestamp.
 const WITH_COMMIT: u8 = 5;
-/// An optional byte after the suspects. An older release ignores it, because it is no whole id.
+/// An optional byte after the suspects.
 const DECLINES: u8 = 1;
 /// The length of a padded ping. It exceeds a jumbo frame.
 const PADDED_LEN: usize = 16 << 10;
 
-/// The first byte of a padded ping, whose reply repeats it. An older release sends an ordinary reply.
+/// The first byte of a padded ping, whose reply repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Padded {
     Direct = 2,
@@ -81,8 +80,7 @@ impl Ping {
     }
 }
 
-/// A ping that only reports a change of its sender's suspects. It needs feature level 9: an older release would
-/// mistake the ids for a speed.
+/// A ping that only reports a change of its sender's suspects.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Suspects(pub(super) BTreeSet<NodeId>);
 

@@ -33,8 +33,6 @@ use super::addresses::client;
 /// The reason why a tunnel did not open.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub(crate) enum TunnelRefusal {
-    #[error("the relay's version has no tunnels")]
-    Unsupported,
     #[error("the relay has no room for more tunnels")]
     Full,
     #[error("--detours, a home or a placement forbids this relay")]
@@ -55,7 +53,6 @@ impl TunnelRefusal {
 
     fn code(self) -> Code {
         match self {
-            Self::Unsupported => Code::Unimplemented,
             Self::Full => Code::ResourceExhausted,
             Self::Forbidden => Code::FailedPrecondition,
             Self::PeerUnreachable => Code::NotFound,
@@ -64,7 +61,7 @@ impl TunnelRefusal {
     }
 
     fn from_code(code: Code) -> Self {
-        let answers = [Self::Unsupported, Self::Full, Self::Forbidden, Self::PeerUnreachable];
+        let answers = [Self::Full, Self::Forbidden, Self::PeerUnreachable];
         answers.into_iter().find(|refusal| refusal.code() == code).unwrap_or(Self::RelayUnreachable)
     }
 }
@@ -166,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_refusal_survives_the_wire_and_the_errors_that_wrap_it() {
-        for refusal in [Unsupported, Full, Forbidden, PeerUnreachable, RelayUnreachable] {
+        for refusal in [Full, Forbidden, PeerUnreachable, RelayUnreachable] {
             let received = TunnelRefusal::from_code(Status::from(refusal).code());
             let wrapped = Status::from_error(Box::new(io::Error::from(received)));
             assert_eq!(TunnelRefusal::find(&wrapped), Some(refusal));

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{ADMISSION_TIMEOUT, parse_id, record_of};
 use crate::cluster::identity::Membership;
-use crate::cluster::incarnations;
+use crate::cluster::{incarnations, outdated};
 use crate::kv::{Kv, meta};
 
 /// Admits a node to this node's cluster.
@@ -52,15 +52,8 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
 
 /// Rejects a node that cannot read the formats which the cluster has enabled.
 fn check_level(directory: &Directory, supported: u32) -> Result<(), Error> {
-    let enabled = directory.enabled_level();
-    if supported >= enabled {
-        return Ok(());
-    }
-    let message = format!(
-        "the cluster has enabled feature level {enabled}, which the version of the joining node does not \
-         support: upgrade that node first"
-    );
-    Err(Error::new(Reason::NotEnabled, message))
+    outdated::check_level(directory, "the joining node", supported)
+        .map_err(|message| Error::new(Reason::NotEnabled, message))
 }
 
 /// The meta range's record for a new node. It omits any change in progress, because an identity cannot store

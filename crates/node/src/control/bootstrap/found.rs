@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use latitude_directory::{
-    Change, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, REGIONS_LEVEL, RangeRecord,
+    Change, Counter, KeyspaceRecord, KeyspaceState, LEVEL_MIN, NodeRecord, RangeRecord,
     key as directory_key,
 };
 use latitude_placement::{PerRegion, Policy, place};
@@ -22,7 +22,7 @@ use latitude_rpc::error_from_status;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{
     ClusterId, ClusterIdentity, Epoch, Error, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason,
-    StoreId, Timestamp,
+    StoreId,
 };
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,7 +32,7 @@ use crate::cluster::discovery::{self, cause_of, identify};
 use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::join_list::{self, Seed};
 use crate::cluster::startup::StartupPhase;
-use crate::cluster::{Cluster, status};
+use crate::cluster::{Cluster, outdated, status};
 use crate::control::{records, upgrade};
 use crate::host::Host;
 use crate::kv::{Kv, meta, probe};
@@ -194,6 +194,8 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
                 let message = format!("the node at {address} already belongs to a cluster");
                 return Err(Error::new(Reason::AlreadyInitialized, message));
             }
+            check_release(cluster, &address, &identity)
+                .map_err(|message| Error::new(Reason::NotEnabled, message))?;
             if found.iter().all(|(_, other)| other.store_id != identity.store_id) {
                 found.push((address, identity));
             }
@@ -231,6 +233,16 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
             change: Change::default(),
         },
     })))
+}
+
+/// Rejects a node of the join list that this version cannot run beside.
+pub(super) fn check_release(
+    cluster: &Cluster,
+    seed: &Seed,
+    identity: &pb::IdentifyReply,
+) -> Result<(), String> {
+    let node = format!("the node at {seed}");
+    outdated::check_level(&cluster.catalog.current(), &node, identity.feature_level)
 }
 
 /// Retries until enough nodes behind an entry of the join list have replied.
@@ -363,26 +375,24 @@ async fn write_first_records(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<
     wait_until_founded(kv, deadline).await
 }
 
-/// Enables the features that all nodes support, unless one is below level 6 or has failed. `admin status` reports that.
+/// Enables the features that all nodes support, or those of the lowest level if a node has failed. `admin status`
+/// reports that.
 async fn enable_features(kv: &Kv, deadline: Instant) -> Result<(), Error> {
     // More nodes than the founders may have joined, if this founding is resumed.
     let nodes: Vec<_> = meta::newest(&kv.replicas, deadline).await?.nodes().cloned().collect();
     let give_up = Instant::now() + ADOPTION_TIMEOUT;
-    loop {
-        let error = match upgrade::check_nodes(&kv.cluster, &nodes, REGIONS_LEVEL).await {
-            Ok(supported) => {
-                let level = kv.host.config.founding_level.unwrap_or(supported).min(supported);
-                // A new cluster has no earlier writes to retry.
-                return upgrade::enable(kv, level, Timestamp::ZERO, deadline).await;
+    let supported = loop {
+        match upgrade::check_nodes(&kv.cluster, &nodes, LEVEL_MIN).await {
+            Ok(supported) => break supported,
+            Err(error) if Instant::now() >= give_up => {
+                tracing::warn!(%error, "the cluster begins without the features of this version");
+                break LEVEL_MIN;
             }
-            Err(error) => error,
-        };
-        if error.reason == Reason::NotEnabled || Instant::now() >= give_up {
-            tracing::warn!(%error, "the cluster begins without the features of this version");
-            return Ok(());
+            Err(_) => sleep(RETRY_INTERVAL).await,
         }
-        sleep(RETRY_INTERVAL).await;
-    }
+    };
+    let level = kv.host.config.founding_level.unwrap_or(supported).min(supported);
+    upgrade::enable(kv, level, deadline).await
 }
 
 /// The last record of a founding is the keyspace `default`.

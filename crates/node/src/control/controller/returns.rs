@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use latitude_directory::{Directory, NodeState, REGIONS_LEVEL, RangeRecord, Stage};
+use latitude_directory::{Directory, NodeState, RangeRecord, Stage};
 use latitude_placement::{Actual, OriginState, is_placed_as_well};
 use latitude_types::ReplicaId;
 use tokio::time::Instant;
@@ -47,10 +47,6 @@ impl Absences {
         self.0.retain(|replica, _| record.leaving().contains(replica));
         let absent = record.leaving().iter().filter(|replica| !cluster.is_live(replica.node));
         self.0.extend(absent.map(|replica| (*replica, None)));
-        // An older node would rebuild a damaged voter under its old id.
-        if directory.enabled_level() < REGIONS_LEVEL {
-            return Vec::new();
-        }
         let is_unsealed = |old: &ReplicaId| {
             actual.learners.contains(old)
                 && actual.origins.get(&old.node) == Some(&OriginState::Active)

@@ -74,11 +74,7 @@ impl Links {
             if !is_running {
                 continue;
             }
-            let reason = match path {
-                Some(path) => path.no_detour(),
-                None if report.detours.is_empty() => NoDetour::OldEnd,
-                None => NoDetour::Searching,
-            };
+            let reason = path.map_or(NoDetour::Searching, |path| path.no_detour());
             let link = self.by_ends.entry(ends(node, peer)).or_default();
             (link.is_broken, link.cut_end) = (true, node);
             link.no_detour = link.no_detour.max(Some(reason));
@@ -140,13 +136,11 @@ fn name_and_phrase(reason: NoDetour) -> (&'static str, &'static str) {
     match reason {
         NoDetour::Searching => ("searching", "the search for a relay has not finished"),
         NoDetour::NoRelay => ("no_relay", "no permitted node reaches both ends"),
-        NoDetour::OldRelay => ("old_relay", "the possible relays run an earlier release"),
         NoDetour::Full => ("full", "the possible relays have no memory for more links"),
         NoDetour::Forbidden => {
             ("forbidden", "regions, placements or --detours forbid every possible relay")
         }
         NoDetour::Off => ("off", "--detours is off"),
-        NoDetour::OldEnd => ("old_end", "an end runs an earlier release"),
     }
 }
 
@@ -164,8 +158,7 @@ fn ends(from: NodeId, to: NodeId) -> (NodeId, NodeId) {
 
 /// A warning if a peer reports another `--detours` than this node's.
 pub(super) fn unequal_setting(own_setting: &str, reports: &Reports) -> Option<String> {
-    let (node, report) =
-        reports.iter().find(|(_, report)| !["", own_setting].contains(&report.detours.as_str()))?;
+    let (node, report) = reports.iter().find(|(_, report)| report.detours != own_setting)?;
     Some(format!(
         "this node runs with --detours {own_setting}, but {node} with --detours {}: give all nodes the same value",
         report.detours

@@ -1,12 +1,11 @@
-//! Builds this node's health report, and those of older releases that send none.
+//! Builds this node's health report.
 
-use latitude_directory::Directory;
 use latitude_placement::slowness::Slowness;
 use latitude_rpc::pb::peer::{
-    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, PeerPath, ReachedNodes,
+    DamagedReplica, HealthReport, HealthRequest, LeaderView, PeerPath, ReachedNodes,
     RunningReplica, peer_path,
 };
-use latitude_types::{NodeId, RangeId, ReplicaId};
+use latitude_types::{RangeId, ReplicaId};
 
 use crate::cluster::Cluster;
 use crate::cluster::peers::{NoDetour, PathReport};
@@ -89,7 +88,6 @@ fn no_detour(reason: Option<NoDetour>) -> peer_path::NoDetour {
         Some(NoDetour::Off) => peer_path::NoDetour::Off,
         Some(NoDetour::NoRelay) => peer_path::NoDetour::NoRelay,
         Some(NoDetour::Forbidden) => peer_path::NoDetour::Forbidden,
-        Some(NoDetour::Unsupported) => peer_path::NoDetour::OldRelay,
         Some(NoDetour::Full) => peer_path::NoDetour::Full,
     }
 }
@@ -132,39 +130,4 @@ fn replica(host: &Host, handle: &Replica) -> RunningReplica {
         leader,
         deposed: host.metrics.times_deposed(handle.id()),
     }
-}
-
-/// The applied index of a replica that cannot report it. Such a replica counts as caught up.
-pub(super) const UNKNOWN_INDEX: u64 = u64::MAX;
-
-/// The assumed report of a live node of the first release, which reports not even its load. It runs the replicas
-/// that the directory gives it. A leader that reports itself has a higher term, and so overrides `may_lead`.
-pub(super) fn assumed(
-    directory: &Directory,
-    node: NodeId,
-    may_lead: impl Fn(RangeId) -> bool,
-) -> HealthReport {
-    let held = directory.ranges().filter(|range| range.replica_on(node).is_some());
-    let replicas = held.map(|range| RunningReplica {
-        range_id: range.id.0,
-        applied: UNKNOWN_INDEX,
-        leader: may_lead(range.id).then(LeaderView::default),
-        ..RunningReplica::default()
-    });
-    HealthReport { replicas: replicas.collect(), ..HealthReport::default() }
-}
-
-/// Derives a health report from the load report of an older release. A rolling upgrade needs it.
-pub(super) fn from_load(load: &LoadAnswer) -> HealthReport {
-    let running = load.ranges.iter().filter(|range| range.applied > 0);
-    let replicas = running.map(|range| RunningReplica {
-        range_id: range.range_id,
-        applied: range.applied,
-        leader: range.leads.then(LeaderView::default),
-        ..RunningReplica::default()
-    });
-    // The version of a directory is an index of the meta range. It is unknown for a node without that range.
-    let meta = load.ranges.iter().find(|range| range.range_id == RangeId::META.0);
-    let directory_version = meta.map_or(0, |meta| meta.applied);
-    HealthReport { replicas: replicas.collect(), directory_version, ..HealthReport::default() }
 }

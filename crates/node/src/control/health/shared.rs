@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use latitude_directory::GROWTH_LEVEL;
 use latitude_rpc::pb::v1;
 use tokio::time::timeout;
 
@@ -18,7 +17,7 @@ pub(crate) const AGE_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn for_scrape(control: &Control) -> Option<v1::ClusterHealth> {
     let (cluster, directory) = (&control.cluster, control.cluster.catalog.current());
     let nodes = || directory.nodes().map(|node| node.id);
-    if nodes().count() <= UNSHARED_NODES_MAX || directory.enabled_level() < GROWTH_LEVEL {
+    if nodes().count() <= UNSHARED_NODES_MAX {
         return of_cluster(control, PROBE_AGE_MAX).await;
     }
     let surveyor = nodes().find(|node| cluster.is_reachable(*node));

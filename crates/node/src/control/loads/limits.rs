@@ -1,6 +1,6 @@
 //! The conditions for automatic splits that follow from the settings and the directory.
 
-use latitude_directory::{Directory, NodeState, RangeRecord, SPLIT_LEVEL};
+use latitude_directory::{Directory, NodeState, RangeRecord};
 use latitude_types::KeySpan;
 
 use crate::host::Host;
@@ -39,8 +39,6 @@ pub(crate) fn why_no_split_to_move(host: &Host, directory: &Directory) -> Option
 fn why_no_splits(host: &Host, directory: &Directory) -> Option<&'static str> {
     if !host.config.auto_split {
         Some("--auto-split is off")
-    } else if directory.level() < SPLIT_LEVEL {
-        Some("not all nodes are known to run a version with splits")
     } else if directory.is_paused() {
         Some("the rebalancer is paused")
     } else {

@@ -11,7 +11,6 @@
 
 use std::time::Duration;
 
-use latitude_directory::RELEASE_0_5_LEVEL;
 use latitude_range::{Operation, Refusal, SpanSet, Vote};
 use latitude_types::{CommitTimestamp, Error, Key};
 use tokio::sync::{SemaphorePermit, oneshot};
@@ -41,7 +40,6 @@ pub(super) struct EarlyFinish {
 /// Whether coordinators send early Finishes. At one site, a late vote indicates load, which they would increase.
 pub(super) fn is_enabled(kv: &Kv) -> bool {
     kv.cluster.peers.distance_max() >= NEAR
-        && kv.cluster.catalog.current().enabled_level() >= RELEASE_0_5_LEVEL
 }
 
 /// The highest vote, if exactly one vote is missing and all others are a yes.

@@ -30,15 +30,13 @@ pub(super) enum Message {
     Step(Box<Call>),
     /// To a coordinator, which returns whether it still works on the transaction.
     IsRunning(OperationId),
-    /// To any node, which forwards the encoded message and returns its response. A node below feature level 7 fails
-    /// the call, and the sender tries the next relay.
+    /// To any node, which forwards the encoded message and returns its response.
     Relay { target: NodeId, message: Vec<u8> },
-    /// A step and its [suffix](Step::suffix), from feature level 7 on.
+    /// A step and its [suffix](Step::suffix).
     StepWithSuffix(Box<Call>, Vec<u8>),
-    /// Like `IsRunning`, but the coordinator must also reach every leader that it waits for. The receiver must have
-    /// feature level 9.
+    /// Like `IsRunning`, but the coordinator must also reach every leader that it waits for.
     IsProceeding(OperationId),
-    /// A Prepare with its suffix, after a full keyspace has rejected a part. From feature level 9 on.
+    /// A Prepare with its suffix, after a full keyspace has rejected a part.
     StepWithRoom(Box<Call>, Vec<u8>, Room),
 }
 

@@ -17,7 +17,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_range::{Prepare, Record, Step};
 use latitude_types::{NodeId, OperationId, Timestamp};
 use tokio::time::sleep;
@@ -99,10 +98,5 @@ async fn is_proceeding(kv: &Kv, coordinator: NodeId, id: OperationId) -> bool {
     if kv.cluster.node() == Ok(coordinator) {
         return kv.transactions.is_proceeding(&id);
     }
-    // An earlier release would fail the call, which counts as a no.
-    let question = match kv.cluster.peers.state(coordinator).level >= RELEASE_0_6_LEVEL {
-        true => Message::IsProceeding(id),
-        false => Message::IsRunning(id),
-    };
-    monitor::confirms(kv, coordinator, question).await
+    monitor::confirms(kv, coordinator, Message::IsProceeding(id)).await
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use latitude_consistency::{Plan, Route, Token};
-use latitude_directory::{Directory, KeyspaceRecord, SCANS_LEVEL};
+use latitude_directory::{Directory, KeyspaceRecord};
 use latitude_range::{
     Attempt, Condition, Extension, Op, Precondition, Prepare, Step, Transaction, TransactionWrite,
     first_key, span_of_keys,
@@ -22,7 +22,7 @@ use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
-use crate::kv::{Kv, features, lookup};
+use crate::kv::{Kv, lookup};
 
 /// The most bytes in the keys and span bounds of a transaction. The record in each of its ranges has them all.
 const KEY_BYTES_MAX: usize = 256 << 10;
@@ -97,8 +97,6 @@ impl Kv {
             .next()
             .map(|(keyspace, key)| (Arc::clone(keyspace), key.clone()));
         let (first_keyspace, key) = first.or(keyless_start).ok_or_else(transaction::empty)?;
-        // Only now is the directory known to be loaded.
-        features::check_operation(&self.cluster, command)?;
         let cluster = self.cluster.id().ok_or_else(|| self.cluster.not_joined())?;
         let (operation, timeout) = (write_at(&key, None), self.host.config.limits.default_timeout);
         let mut request = Request::with_operation(
@@ -187,18 +185,11 @@ impl Commit {
         keys.chain(self.spans().into_iter().map(|(_, span)| bounds(span))).sum()
     }
 
-    /// Checks that all nodes can lock spans, and limits the number of their pieces. A scan returns a span for each
+    /// Limits the number of pieces of the spans. A scan returns a span for each
     /// range, but a client can send wider ones.
     fn check_spans(&self, directory: &Directory) -> Result<(), Error> {
         let mut pieces = 0;
         for (keyspace, span) in self.spans() {
-            if directory.enabled_level() < SCANS_LEVEL {
-                let message = format!(
-                    "scans in transactions need feature level {SCANS_LEVEL}: upgrade all nodes, and run `latitude \
-                     admin upgrade finish`"
-                );
-                return Err(Error::new(Reason::NotEnabled, message));
-            }
             pieces += directory.ranges_in(keyspace, &span).count();
             transaction::check_limit(pieces, ITEMS_MAX, "or more ranges in its scans")?;
         }

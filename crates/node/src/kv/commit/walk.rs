@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use latitude_directory::RELEASE_0_5_LEVEL;
 use latitude_range::{SpanNotes, Transaction};
 use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{Error, KeySpan, Reason, Timestamp};
@@ -24,7 +23,6 @@ impl Serving<'_> {
     pub(super) async fn walk_long_spans(&self) -> Result<Option<Arc<Walk>>, Error> {
         let Some(part) = self.request.operation.transaction() else { return Ok(None) };
         if part.conditions.iter().all(|condition| condition.span().is_none())
-            || self.kv.cluster.catalog.current().enabled_level() < RELEASE_0_5_LEVEL
             || !self.has_long_spans().await?
         {
             return Ok(None);

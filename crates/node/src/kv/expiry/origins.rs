@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use latitude_directory::REGIONS_LEVEL;
 use latitude_range::{OriginState, ValueType};
 use latitude_types::{NodeId, OriginTimestamps, RangeId, Timestamp};
 
@@ -44,8 +43,7 @@ impl Origins {
 /// A replica that merely moves away is not replaced while its node is briefly unreachable.
 fn is_replaced(kv: &Kv, range: RangeId, node: NodeId) -> bool {
     let directory = kv.cluster.catalog.current();
-    directory.enabled_level() >= REGIONS_LEVEL
-        && kv.cluster.is_lost(node, kv.host.settings.replace_after.get())
+    kv.cluster.is_lost(node, kv.host.settings.replace_after.get())
         && directory.range(range).is_some_and(|record| {
             record.voters.iter().chain(&record.learners).all(|replica| replica.node != node)
         })

@@ -22,7 +22,7 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use latitude_consensus::Transport;
 use latitude_consistency::{Closed, ReplicaState, SequentialRead, Token};
-use latitude_directory::{RangeRecord, SCANS_LEVEL};
+use latitude_directory::RangeRecord;
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, KeyspaceId, Level};
@@ -143,7 +143,7 @@ impl Serving<'_> {
     pub(super) fn following_replicas(&self) -> (Vec<Replica>, usize) {
         let Self { kv, handle, request, .. } = *self;
         let Some(scan) = request.scan() else { return (Vec::new(), 0) };
-        let mut ranges = following_ranges(kv, handle.record.keyspace, scan, RANGES_MAX);
+        let ranges = following_ranges(kv, handle.record.keyspace, scan, RANGES_MAX);
         let is_client_remote =
             !request.region.is_empty() && request.region != kv.host.config.region;
         let crosses_regions = |range: &&Arc<RangeRecord>| {
@@ -151,10 +151,6 @@ impl Serving<'_> {
                 || range.voters.iter().any(|voter| kv.cluster.peers.is_in_other_region(voter.node))
         };
         let distant = ranges.iter().take_while(crosses_regions).count();
-        // An older node that forwards a scan without a session requires its own writes only in those ranges.
-        if kv.cluster.catalog.current().enabled_level() < SCANS_LEVEL {
-            ranges.truncate(distant);
-        }
         let uses_leases = request.plan.level == Level::Strict && handle.leases.are_in_use();
         let replicas = ranges.iter().map_while(|range| kv.replicas.get(range.id));
         (replicas.take_while(|replica| !(uses_leases && replica.leads())).collect(), distant)

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use latitude_consistency::Route;
-use latitude_directory::GROWTH_LEVEL;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Reason};
@@ -81,8 +80,7 @@ impl Serving<'_> {
     fn leader_for_fold(&self) -> Option<NodeId> {
         let Self { kv, handle, request, .. } = *self;
         let own = request.session.as_ref()?.own();
-        let may_fold = kv.cluster.catalog.current().enabled_level() >= GROWTH_LEVEL
-            && self.explain_stopped_fold(own).is_none();
+        let may_fold = self.explain_stopped_fold(own).is_none();
         handle.distant_leader(&kv.cluster).filter(|_| may_fold)
     }
 

@@ -7,7 +7,6 @@
 //! ```
 
 use latitude_consensus::Transport;
-use latitude_directory::SCANS_LEVEL;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, Level, Reason};
 
@@ -34,9 +33,7 @@ impl Serving<'_> {
 
     async fn page_from_log(&self, scan: &Scan) -> Result<Answer, Error> {
         let is_strict = self.request.plan.level == Level::Strict;
-        let is_enabled = || self.kv.cluster.catalog.current().enabled_level() >= SCANS_LEVEL;
-        let is_full =
-            scan.is_snapshot() || scan.paging == Paging::Full && is_strict && is_enabled();
+        let is_full = scan.is_snapshot() || scan.paging == Paging::Full && is_strict;
         let first = async {
             if is_strict { self.strict_read().await } else { self.sequential_read().await }
         };

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use latitude_directory::RangeRecord;
 use latitude_probe::Mark;
-use latitude_rpc::pb::{peer, v1};
-use latitude_rpc::{FromWire, error_from_status};
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1;
 use latitude_types::{Error, Kind, NodeId, Reason};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
@@ -59,10 +59,6 @@ impl<'a> Attempts<'a> {
         let mut expires = Instant::now() + timeout;
         let mut attempt = match self.open.iter().position(|open| open.node() == target) {
             Some(index) => self.open.remove(index),
-            None if !cluster.peers.forwards_in_frames() => {
-                let call = call_unary(cluster, target, self.encode(command), deadline.min(expires));
-                return Some(decode(cluster, target, Box::pin(call).await));
-            }
             None => {
                 cluster.peers.forward(target, record.id, self.encode(command), search.is_write())
             }
@@ -167,30 +163,6 @@ fn decode(
             cluster.host.metrics.observe_forwarded();
             Ok(reply)
         }
-    }
-}
-
-/// Sends a command in a call of its own, which older nodes understand. The call reports no progress, so it is
-/// cancelled at `until`.
-async fn call_unary(
-    cluster: &Cluster,
-    target: NodeId,
-    command: Bytes,
-    until: Instant,
-) -> Result<Bytes, Error> {
-    let mut client = cluster
-        .peers
-        .client(target)
-        .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
-    let request = peer::ForwardRequest { command, cluster_incarnation: cluster.incarnation() };
-    match timeout_at(until, client.forward(request)).await {
-        Ok(Ok(reply)) => Ok(reply.into_inner().reply),
-        Ok(Err(status)) => {
-            let error = error_from_status(&status);
-            let message = format!("{target}: {}", error.message);
-            Err(Error { reason: Reason::Unreachable, message, ..error })
-        }
-        Err(_) => Err(timed_out(target)),
     }
 }
 

@@ -71,11 +71,11 @@ pub(crate) struct Poll {
     /// With [`Budget::AtMost`], the replica does not scan its base.
     pub(crate) budget: Budget,
     pub(crate) close: Close,
-    /// Whether it passes stuck transactions. In a message it follows the poll. An older node ignores it, and waits.
+    /// Whether it passes stuck transactions. In a message it follows the poll.
     #[serde(skip)]
     pub(crate) passes_stuck: bool,
     /// Whether it returns [`Polled::held`] at once, instead of waiting for the causes first. In a message it follows
-    /// `passes_stuck`. An older node cannot hold keys back, so its polls wait.
+    /// `passes_stuck`.
     #[serde(skip)]
     pub(crate) reports_gaps: bool,
     /// A session that the replica must cover first, as for a read at the level.
@@ -139,8 +139,7 @@ pub(crate) struct Polled {
     pub(crate) is_stalled: bool,
     /// The bytes that scans have read.
     pub(crate) scanned: usize,
-    /// Set if the poll shows deltas. In a message it follows the result, where nodes below feature level 6 neither
-    /// write nor read it.
+    /// Set if the poll shows deltas. In a message it follows the result.
     #[serde(skip)]
     pub(crate) folds: Option<Folds>,
     /// The transactions that are exempt from `closed`. In a message they follow [`Self::earlier_changes`].

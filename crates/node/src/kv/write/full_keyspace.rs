@@ -14,7 +14,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_range::{Edit, Element, Locks, Op, Operation, Prospect, Step, ValueType, WriteResult};
 use latitude_types::{Error, KeySpan, Level, OperationId, OperationKind, Reason, Timestamp};
 use tokio::time::timeout_at;
@@ -96,9 +95,7 @@ impl Serving<'_> {
     /// worker that has lost a job to another one must see a failed condition, and no error.
     fn reject(&self, operation: &mut Operation, conditions: Prospect) -> Result<(), Error> {
         let invalid = |error: latitude_range::DecodeError| internal(error.into());
-        // An older node would pass the index of the added condition to the client.
-        let is_enabled = self.kv.cluster.catalog.current().enabled_level() >= RELEASE_0_6_LEVEL;
-        if conditions == Prospect::Holds || !is_enabled {
+        if conditions == Prospect::Holds {
             return Err(self.keyspace_full());
         }
         // A vote is final, and the other ranges may still grant bytes.

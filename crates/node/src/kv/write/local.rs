@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use latitude_consensus::Summary;
-use latitude_directory::REGIONS_LEVEL;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Listing, Op, Origin, OriginState, ValueRow, ValueType, WriteResult};
 use latitude_rpc::ToWire;
@@ -192,8 +191,7 @@ impl Serving<'_> {
         let directory = self.kv.cluster.catalog.current();
         let floor_id = directory
             .range_of(self.handle.record.keyspace, key)
-            .and_then(|range| directory.floor_id(range.id))
-            .filter(|_| directory.enabled_level() >= REGIONS_LEVEL);
+            .and_then(|range| directory.floor_id(range.id));
         let mut deps = Dependencies::default();
         match floor_id {
             Some(floor_id) => deps.floors.raise(floor_id, bound),

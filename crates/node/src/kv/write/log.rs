@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use latitude_directory::{REGIONS_LEVEL, RETRIES_LEVEL};
 use latitude_probe::InjectedBug;
 use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
@@ -219,18 +218,14 @@ impl Serving<'_> {
         Ok(Attempt { id, fingerprint: self.request.fingerprint, leadership })
     }
 
-    /// The extensions of the write, with its fingerprint once every node can apply that. The meta range needs
+    /// The extensions of the write, with its fingerprint. The meta range needs
     /// none, because only nodes write to it.
     fn log_extensions(&self) -> Vec<Extension> {
         let mut extensions = self.request.operation.extensions();
-        if self.handle.id() != RangeId::META
-            && self.kv.cluster.catalog.current().enabled_level() >= REGIONS_LEVEL
-        {
+        if self.handle.id() != RangeId::META {
             extensions.extend(self.request.fingerprint.map(Extension::fingerprint));
         }
-        if let Some(tag) = self.request.id.and_then(|write| write.id.tag())
-            && self.kv.cluster.catalog.current().enabled_level() >= RETRIES_LEVEL
-        {
+        if let Some(tag) = self.request.id.and_then(|write| write.id.tag()) {
             extensions.push(Extension::claim(tag));
         }
         extensions

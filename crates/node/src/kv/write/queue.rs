@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use latitude_directory::RETRIES_LEVEL;
 use latitude_range::{
     Locks, Operation, Precondition, Refusal, SMALL_WORK_BYTES_MAX, ValueRow, has_folded,
 };
@@ -74,9 +73,9 @@ impl Serving<'_> {
         walk: Option<Arc<Walk>>,
     ) -> Result<Written, Error> {
         let (id, arrivals) = (operation.id, &self.kv.lock_arrivals);
-        let as_waiter = arrivals.lock().first(id, self.kv.host.clock.estimate());
+        let arrival = arrivals.lock().first(id, self.kv.host.clock.estimate());
         let written =
-            self.propose_in_turn(operation, walk, Rank { as_waiter, as_holder: None }).await?;
+            self.propose_in_turn(operation, walk, Rank { arrival, takes_locks: false }).await?;
         arrivals.lock().passed(&id);
         Ok(written)
     }
@@ -88,12 +87,9 @@ impl Serving<'_> {
         walk: Option<Arc<Walk>>,
         arrival: Timestamp,
     ) -> Result<Written, Error> {
-        // HAZARD: a leader of an older release ranks holders by birth, so no waiter may rank later than that.
-        let is_enabled = self.kv.cluster.catalog.current().enabled_level() >= RETRIES_LEVEL;
-        let as_waiter = if is_enabled { arrival } else { operation.id.birth };
         let locks = Arc::clone(&self.handle.group.locks().borrow());
         self.handle.lock_queue.forget_ended(&locks);
-        self.propose_in_turn(operation, walk, Rank { as_waiter, as_holder: Some(arrival) }).await
+        self.propose_in_turn(operation, walk, Rank { arrival, takes_locks: true }).await
     }
 
     /// Proposes an operation after its folds, once no lock is in its way.
@@ -103,7 +99,7 @@ impl Serving<'_> {
         walk: Option<Arc<Walk>>,
         rank: Rank,
     ) -> Result<Written, Error> {
-        let takes_locks = rank.as_holder.is_some();
+        let takes_locks = rank.takes_locks;
         let mut accesses = operation.accesses().map_err(|error| internal(error.into()))?;
         let until = if takes_locks { self.give_up_at() } else { self.end_of_short_wait() };
         let mut place = None;

@@ -117,15 +117,14 @@ async fn keeps_leader(test: &Script, faults: impl Future<Output = ()>) -> Result
 #[test]
 fn a_dead_leader_costs_a_second_and_a_silent_one_less_than_two() {
     let cases = [
-        ("killed", kill as fn(&mut Cluster), 9, 1, 1_150),
-        ("large puts", kill, 9, 70 << 10, 1_150),
-        ("isolated", isolate, 9, 1, 1_900),
-        ("level 8", kill, 8, 1, 1_700),
+        ("killed", kill as fn(&mut Cluster), 1, 1_150),
+        ("large puts", kill, 70 << 10, 1_150),
+        ("isolated", isolate, 1, 1_900),
     ];
     let late = Rc::new(RefCell::new(Vec::new()));
-    for (name, fault, level, value_len, limit_ms) in cases {
+    for (name, fault, value_len, limit_ms) in cases {
         let late = Rc::clone(&late);
-        play_distant(Layout { founding_level: Some(level), ..distant() }, async move |test| {
+        play_distant(distant(), async move |test| {
             let before = test.range_of("k").await?;
             let took = outage(test, "v".repeat(value_len).leak(), fault).await?;
             println!("{name}: {took:?}");

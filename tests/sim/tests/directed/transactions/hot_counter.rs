@@ -83,17 +83,14 @@ fn a_burst_of_orders_takes_a_few_round_trips() {
 }
 
 #[test]
-fn an_early_finish_needs_feature_level_8_and_a_waiting_write() {
-    for (level, pause) in [(7, Duration::ZERO), (8, SECOND)] {
-        let layout = Layout { founding_level: Some(level), ..distant(18) };
-        play(layout, led_by_n1(), async move |script| {
-            separate_leaders(script).await?;
-            script.strict().add("a", 4).await?;
-            ensure!(count_sold(order(script, &["a"], 4, pause).await?.0)? == 4);
-            ensure!(early_finishes(script).await? == 0, "at level {level}");
-            Ok(())
-        });
-    }
+fn an_early_finish_needs_a_waiting_write() {
+    play(distant(18), led_by_n1(), async move |script| {
+        separate_leaders(script).await?;
+        script.strict().add("a", 4).await?;
+        ensure!(count_sold(order(script, &["a"], 4, SECOND).await?.0)? == 4);
+        ensure!(early_finishes(script).await? == 0);
+        Ok(())
+    });
 }
 
 /// After the split, "a" votes yes and "c" votes no. A divided early Finish would take from "a".

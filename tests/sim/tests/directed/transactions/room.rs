@@ -170,22 +170,3 @@ fn a_full_keyspace_renews_its_locks_and_expires_its_keys() {
         },
     );
 }
-
-#[test]
-fn a_size_limit_needs_feature_level_8() {
-    play(Layout { founding_level: Some(7), ..layout(5, 3) }, split_at(&[]), async |script| {
-        let admin = script.host.client.admin();
-        let create = wire::CreateKeyspaceRequest { name: "limited".into(), ..limited() };
-        let (name, max_size_bytes) = ("default".into(), Some(LIMIT));
-        let alter = wire::AlterKeyspaceRequest { name, max_size_bytes, ..Default::default() };
-        for reply in
-            [admin.create_keyspace(create).await, admin.alter_keyspace(alter.clone()).await]
-        {
-            ensure!(reply.is_err_and(|error| error.reason == Reason::NotEnabled));
-        }
-        admin.finish_upgrade().await?;
-        sleep(2 * SECOND).await;
-        ensure!(admin.alter_keyspace(alter).await?.max_size_bytes == LIMIT);
-        Ok(())
-    });
-}

@@ -42,17 +42,13 @@ fn a_walk_misses_no_insert_that_is_in_flight_at_its_barrier_or_follows_it() {
 }
 
 #[test]
-fn overlapping_scans_commit_from_feature_level_8_on_and_a_walk_ends_at_its_limit() {
-    let mut layout = Layout { founding_level: Some(7), ..layout(42, 3) };
+fn overlapping_scans_commit_and_a_walk_ends_at_its_limit() {
+    let mut layout = layout(42, 3);
     layout.limits.walked_rows_max = 100;
     play(layout, counters(), async |script| {
         let send = script.host.connect(1)?;
         result(send(commit((0..100).map(|row| add(&format!("c{row}"), 1)).collect())).await)?;
         let span = scanned(script, "c", "f").await?;
-        ensure_refused(&send(commit_if(&[&span; 101], Vec::new())).await, Reason::BatchTooLarge)?;
-        script.host.client.admin().finish_upgrade().await?;
-        // The leader receives the new directory.
-        sleep(2 * SECOND).await;
         ensure!(result(send(commit_if(&[&span; 101], vec![add("c", 1)])).await)?.applied);
         ensure_failed(send(commit_if(&[&span; 101], Vec::new())).await)?;
 

@@ -52,8 +52,6 @@ pub(crate) enum NoDetour {
     NoRelay,
     /// The setting, the regions or the placement exclude the nodes that do.
     Forbidden,
-    /// A possible relay runs an earlier release.
-    Unsupported,
     /// A possible relay has no room for more tunnels.
     Full,
 }

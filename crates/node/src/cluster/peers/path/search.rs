@@ -178,7 +178,6 @@ impl Peers {
             Ok(Err(status)) => {
                 tracing::debug!(%peer, relay = %relay.node, %status, "no tunnel");
                 Err(match TunnelRefusal::find(&status) {
-                    Some(TunnelRefusal::Unsupported) => NoDetour::Unsupported,
                     Some(TunnelRefusal::Full) => NoDetour::Full,
                     Some(TunnelRefusal::Forbidden) => NoDetour::Forbidden,
                     _ => NoDetour::NoRelay,

@@ -99,7 +99,7 @@ fn a_voter_needs_a_healthy_quorum_of_the_others() {
         |peers| health(peers).without_leader.push(RANGE.0),
         // The peer does not know the range.
         |peers| health(peers).under_replicated.clear(),
-        // The peer runs 0.1.0.
+        // The reply has no verdict.
         |peers| health(peers).healthy = None,
     ];
     for (index, fault) in faults.iter().enumerate() {

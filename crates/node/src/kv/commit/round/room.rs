@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use latitude_directory::RELEASE_0_6_LEVEL;
 use latitude_range::{Attempt, Step};
 use latitude_types::{Error, KeyspaceId, Reason};
 use tokio::time::Instant;
@@ -63,9 +62,7 @@ impl Round<'_> {
     /// Whether no further vote is needed, or one will not come.
     fn ends_prepares(&self) -> bool {
         let failures = self.replies.values().flatten().filter(|reply| reply.is_err()).count();
-        let can_grant = || self.kv.cluster.catalog.current().enabled_level() >= RELEASE_0_6_LEVEL;
-        self.outcome().is_some()
-            || failures > 0 && (failures > self.refused().count() || !can_grant())
+        self.outcome().is_some() || failures > self.refused().count()
     }
 
     /// The parts that a full keyspace has rejected. Other limits on sizes are checked earlier, or give a vote.

@@ -269,19 +269,6 @@ fn the_retry_of_an_applied_write_gets_its_first_result_without_room() {
 }
 
 #[test]
-fn below_feature_level_9_deletes_pay_only_within_their_range() {
-    let layout = Layout { founding_level: Some(8), ..layout(13, 3) };
-    let keyspace = wire::CreateKeyspaceRequest { max_size_bytes: 1000, ..split_at(&["m"]) };
-    play(layout, keyspace, async |script| {
-        fill(script).await?;
-        ensure_size(script, 1200).await?;
-        ensure_full(&script.host.send(1, commit(moved("a", "w", 199))).await)?;
-        ensure!(result(script.host.send(1, commit(moved("a", "d", 199))).await)?.applied);
-        ensure_full(&script.host.send(1, commit_if(&[&exists("a")], moved("a", "e", 199))).await)
-    });
-}
-
-#[test]
 fn a_move_between_ranges_keeps_its_key_when_they_split_during_the_grant() {
     play(layout(15, 3), limited(), async |script| {
         script.strict().put("a00", vec![0; 197]).await?;
