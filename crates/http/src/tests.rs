@@ -29,7 +29,7 @@ fn head(text: &str) -> Parts {
 }
 
 fn commands(text: &str, body: &str, user: &str) -> Vec<v1::Command> {
-    match Call::parse(&head(text), body.to_owned().into(), user, None) {
+    match Call::parse(&head(text), body.to_owned().into(), user) {
         Ok(Call::Commands(commands, _)) => commands,
         other => panic!("{text}: {other:?}"),
     }
@@ -113,8 +113,7 @@ fn a_bad_request_gets_its_status_and_cause() {
         (POST, wide.as_str(), 413, "values"),
     ] {
         let head = head(text);
-        let call =
-            check_head(&head).and_then(|()| Call::parse(&head, body.to_owned().into(), "", None));
+        let call = check_head(&head).and_then(|()| Call::parse(&head, body.to_owned().into(), ""));
         let response = call.expect_err(text).into_response();
         let has_cause = String::from_utf8_lossy(response.body()).contains(cause);
         assert!(response.status().as_u16() == status && has_cause, "{cause}: {response:?}");
@@ -168,17 +167,14 @@ fn a_list_of_etags_reports_a_failed_condition_only_if_no_write_can_have_applied(
 
 /// The response to a scan with this query, if the node replies with this page.
 fn scanned(query: &str, page: v1::ScanResult) -> Json {
-    let call = Call::parse(&head(&format!("GET /v1/kv/a?{query}")), Bytes::new(), "", None);
+    let call = Call::parse(&head(&format!("GET /v1/kv/a?{query}")), Bytes::new(), "");
     let Ok(Call::Commands(_, format)) = call else { panic!("{query}: {call:?}") };
     let reply = v1::Reply { result: Some(v1::reply::Result::Scan(page)), ..Default::default() };
     serde_json::from_slice(format.response(vec![reply], &[], true).0.body()).unwrap()
 }
 
 #[test]
-fn the_page_of_an_older_node_is_refused_if_it_lacks_a_guarantee() {
-    for query in ["snapshot=true", "snapshot=true&count=true", "marks=true"] {
-        assert_eq!(scanned(query, v1::ScanResult::default())["reason"], "NOT_ENABLED");
-    }
+fn an_empty_page_has_an_empty_list_of_rows() {
     assert_eq!(scanned("", v1::ScanResult::default()).to_string(), r#"{"rows":[]}"#);
 }
 
@@ -264,7 +260,7 @@ fn the_openapi_file_has_exactly_the_routes_and_only_known_parameters() {
                 // A generated Java client would send the address of an array.
                 assert_ne!(parameter["schema"]["format"], "byte", "{name}");
                 let text = format!("{method} {url}?{name}=\ncontent-type: application/json");
-                let call = format!("{:?}", Call::parse(&head(&text), Bytes::new(), "", None));
+                let call = format!("{:?}", Call::parse(&head(&text), Bytes::new(), ""));
                 assert!(parameter["in"] != "query" || !call.contains("unknown"), "{text}: {call}");
             }
         }
