@@ -104,6 +104,7 @@ impl Peer for Services {
         answer.map(Response::new).map_err(status)
     }
 
+    /// Only 0.6.0 makes this call, until it has loaded its directory.
     async fn forward(
         &self,
         request: Request<pb::ForwardRequest>,
@@ -160,5 +161,6 @@ fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Stat
     {
         return refuse(format!("{from} is bound to store {}, not {store}", known.store));
     }
+    cluster.peers.check_release(from, greeting).map_err(Status::permission_denied)?;
     Ok(from)
 }

@@ -333,7 +333,7 @@ impl Peers {
                 () = &mut silence_check, if awaits_replies => {
                     let progress = transfer.lock().last_progress();
                     silent_since = silent_since.max(progress.unwrap_or(silent_since));
-                    // An older peer is silent while it receives a request.
+                    // Large requests get more time, in case a report of their progress is late.
                     let limit = self.inner.connection_timeout + transmit_time(calls.bytes());
                     if silent_since.elapsed() >= limit {
                         Mark::ConnectionSilent.hit();
@@ -388,6 +388,7 @@ impl Peers {
             return Err(refused("it has left the cluster".into()));
         }
         if let Some(greeting) = frame.greeting.as_ref().filter(|greeting| greeting.node == node.0) {
+            self.check_release(node, greeting).map_err(TransportError)?;
             self.inner.incarnations.on_greeting(node, greeting).await.map_err(refused)?;
             self.inner.incarnations.on_accepted(node);
         }

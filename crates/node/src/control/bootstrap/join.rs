@@ -76,7 +76,10 @@ async fn try_entry(
             Ok(identity) => {
                 *found_cluster = true;
                 wall_clock::join(&bootstrap.host, &identity);
-                join_through(bootstrap, seed).await
+                match super::found::check_release(&bootstrap.cluster, seed, &identity) {
+                    Ok(()) => join_through(bootstrap, seed).await,
+                    refused => refused,
+                }
             }
             Err(error) => Err(error),
         };

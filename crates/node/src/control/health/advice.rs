@@ -47,8 +47,11 @@ fn problems(found: &Findings) -> Vec<String> {
     let lacking = found.under_replicated.len() - found.only_on_full_disks;
     // At one end of a broken link, a range may have a leader and a quorum at the other end.
     let from_here = if found.reached_by.is_empty() { "" } else { " that this node reaches" };
+    let silent: Vec<_> =
+        found.unreachable.iter().filter(|node| !found.outdated.contains(node)).collect();
     let problems = [
-        phrase(&found.unreachable, "is unreachable", "are unreachable"),
+        phrase(&found.outdated, "runs an earlier release", "run an earlier release"),
+        phrase(&silent, "is unreachable", "are unreachable"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.short_of_space, "is short of disk space", "are short of disk space"),
@@ -77,8 +80,15 @@ fn problems(found: &Findings) -> Vec<String> {
 /// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
 fn advice(found: &Findings) -> Vec<String> {
     let mut advice = advice_for_last_copies(found);
-    let maybe_down: Vec<_> =
-        found.unreachable.iter().filter(|node| !found.links.is_cut_end(**node)).collect();
+    if !found.outdated.is_empty() {
+        advice.push(format!(
+            "Restart {} with this version and the same store. Do not forget such a node: it may have the only copy \
+             of some writes.",
+            names(&found.outdated)
+        ));
+    }
+    let is_running = |node: &NodeId| found.links.is_cut_end(*node) || found.outdated.contains(node);
+    let maybe_down: Vec<_> = found.unreachable.iter().filter(|node| !is_running(node)).collect();
     let (unreachable, has_quorums) = (names(&maybe_down), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
     // Beside a deleted store, an unreachable node may have the only intact one.
@@ -95,8 +105,8 @@ fn advice(found: &Findings) -> Vec<String> {
         )),
     }
     advice.extend(advice_for_links(found));
-    let has_only_cut_ends = maybe_down.is_empty() && !found.unreachable.is_empty();
-    if !has_quorums && !has_only_cut_ends {
+    let are_all_running = maybe_down.is_empty() && !found.unreachable.is_empty();
+    if !has_quorums && !are_all_running {
         advice.push(
             "If most replicas of a range are lost for good, restart every surviving node with --recover and \
              run `latitude recover plan`, or restore a backup into a new cluster."
@@ -106,8 +116,8 @@ fn advice(found: &Findings) -> Vec<String> {
     advice.extend(found.quarantined.iter().map(|(node, why)| format!("{node}: {why}")));
     if !found.damaged.is_empty() && has_quorums {
         advice.push(
-            "The leader of r1 rebuilds quarantined replicas, unless it runs with `--rebalance false` or an earlier \
-             release: `latitude admin moves` shows the progress."
+            "The leader of r1 rebuilds quarantined replicas, unless it runs with `--rebalance false`: \
+             `latitude admin moves` shows the progress."
                 .into(),
         );
     }
@@ -149,8 +159,7 @@ fn advice(found: &Findings) -> Vec<String> {
     }
     if !found.with_old_directory.is_empty() {
         advice.push(format!(
-            "Check that {} can connect to the other nodes: a node with an old directory may serve dropped keyspaces. \
-             If it runs an earlier release, upgrade it next.",
+            "Check that {} can connect to the other nodes: a node with an old directory may serve dropped keyspaces.",
             names(&found.with_old_directory)
         ));
     }

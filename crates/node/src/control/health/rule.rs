@@ -14,7 +14,6 @@ use latitude_rpc::pb::v1::SnapshotStatus;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::links::Links;
-use super::report::UNKNOWN_INDEX;
 use crate::cluster::lost::reaches;
 use crate::control::last_copies::has_intact_quorum;
 
@@ -35,6 +34,8 @@ pub(super) struct Survey {
     required_version: u64,
     /// The links in the first reports.
     links: Links,
+    /// The nodes that this node refuses, because their release is too old.
+    outdated: Vec<NodeId>,
 }
 
 /// The problems of a cluster.
@@ -45,7 +46,9 @@ pub(super) struct Findings {
     /// Other nodes have a newer directory, so some ranges and nodes may not have been evaluated.
     pub(super) is_stale: bool,
     pub(super) unreachable: Vec<NodeId>,
-    /// The unreachable nodes that no report shows as reached.
+    /// The unreachable nodes that run too old a release. Their stores are intact.
+    pub(super) outdated: Vec<NodeId>,
+    /// The other unreachable nodes that no report shows as reached.
     pub(super) lost: Vec<NodeId>,
     /// For each unreachable node about which the reports disagree, a node that still reaches it.
     pub(super) reached_by: BTreeMap<NodeId, NodeId>,
@@ -89,8 +92,7 @@ impl Survey {
         let mut survey = Self { links: Links::find(&reports), ..Self::default() };
         survey.update(reports);
         let highest = |replicas: &BTreeMap<_, RunningReplica>| {
-            let applied = replicas.values().map(|replica| replica.applied);
-            applied.filter(|index| *index != UNKNOWN_INDEX).max().unwrap_or(0)
+            replicas.values().map(|replica| replica.applied).max().unwrap_or(0)
         };
         survey.goals = survey.replicas.iter().map(|(range, of)| (*range, highest(of))).collect();
         let versions = survey.nodes.values().map(|report| report.directory_version);
@@ -120,6 +122,10 @@ impl Survey {
     /// Sets the version of the directory that every node must have.
     pub(super) fn require_directory(&mut self, version: u64) {
         self.required_version = version;
+    }
+
+    pub(super) fn set_outdated(&mut self, nodes: Vec<NodeId>) {
+        self.outdated = nodes;
     }
 
     /// The nodes that lack the required version. Version 0 is unknown. A quarantined store has its own finding.
@@ -164,6 +170,10 @@ impl Survey {
         };
         findings.needed.extend(findings.relays.iter().map(|relay| (*relay, Vec::new())));
         for node in &findings.unreachable {
+            if self.outdated.contains(node) {
+                findings.outdated.push(*node);
+                continue;
+            }
             findings.reached_by.extend(self.witness_of(*node).map(|witness| (*node, witness)));
             if !self.nodes.values().any(|report| reaches(report, *node)) {
                 findings.lost.push(*node);

@@ -1,14 +1,13 @@
-use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState, Placement};
+use latitude_directory::{Address, Change, NodeRecord, NodeState, Placement};
 use latitude_range::ValueType;
 use latitude_rpc::pb::peer::peer_path::NoDetour;
-use latitude_rpc::pb::peer::{DamagedReplica, LoadAnswer, PeerPath};
+use latitude_rpc::pb::peer::{DamagedReplica, PeerPath, ReachedNodes};
 use latitude_rpc::pb::v1::ClusterHealth;
 use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
 
 use super::*;
 use crate::control::health::advice::explain;
 use crate::control::health::links::unequal_setting;
-use crate::control::health::report::{assumed, from_load};
 
 type Reports = BTreeMap<NodeId, HealthReport>;
 
@@ -57,6 +56,10 @@ fn reports(nodes: u32, voters: &[u32]) -> Reports {
 fn health(nodes: u32, voters: &[u32], fault: impl FnOnce(&mut Reports)) -> ClusterHealth {
     let mut reports = reports(nodes, voters);
     fault(&mut reports);
+    for report in reports.values_mut() {
+        let nodes = (1..=nodes).filter(|node| !report.unreachable.contains(node)).collect();
+        report.reached.get_or_insert(ReachedNodes { nodes });
+    }
     explain(Survey::new(reports).evaluate(&cluster(nodes, voters)))
 }
 
@@ -166,43 +169,24 @@ fn no_node_may_stop_without_a_steady_leader_or_a_current_directory() {
 }
 
 #[test]
-fn a_node_of_the_first_release_counts_as_running_unless_a_report_contradicts_that() {
-    // n2 and n3 report nothing, and n1 believes that `leader` leads.
-    let beside_old_nodes = |leader, own: fn(&mut RunningReplica)| {
-        health(3, &[1, 2, 3], |reports| {
-            own(&mut node(reports, 1).replicas[0]);
-            for old in [2, 3] {
-                *node(reports, old) =
-                    assumed(&cluster(3, &[1, 2, 3]), NodeId(old), |_| old == leader);
-            }
-        })
-    };
-    for health in [beside_old_nodes(1, |_| {}), beside_old_nodes(2, |own| own.leader = None)] {
-        assert!(health.healthy() && health.needed.is_empty(), "{health:?}");
+fn a_node_of_an_earlier_release_is_to_be_restarted_and_never_to_be_forgotten() {
+    for outdated in [vec![NodeId(3)], vec![NodeId(2), NodeId(3)]] {
+        let mut reports = reports(3, &[1, 2, 3]);
+        reports.retain(|node, _| !outdated.contains(node));
+        let mut survey = Survey::new(reports);
+        survey.set_outdated(outdated);
+        let found = explain(survey.evaluate(&cluster(3, &[1, 2, 3])));
+        assert!(found.problems[0].ends_with("an earlier release"), "{found:?}");
+        assert!(!found.problems.concat().contains("unreachable"), "{found:?}");
+        let [advice] = &found.advice[..] else { panic!("{found:?}") };
+        assert!(advice.starts_with("Restart n") && advice.contains("Do not forget"), "{advice}");
     }
-    assert!(!beside_old_nodes(0, |own| own.leader = None).healthy());
-    let silent = beside_old_nodes(2, |own| own.leader.as_mut().unwrap().silent = vec![3]);
-    assert_eq!(needed(&silent), [1, 2]);
 }
 
 #[test]
 fn a_directory_is_old_only_if_its_version_is_known_and_below_the_required_one() {
-    let recent_release =
-        |directory_version| HealthReport { directory_version, ..HealthReport::default() };
-    let without_health = |range_id, applied| {
-        let mut load = LoadAnswer::default();
-        load.ranges.push(Default::default());
-        (load.ranges[0].range_id, load.ranges[0].applied) = (range_id, applied);
-        from_load(&load)
-    };
-    let cases = [
-        (recent_release(7), true),
-        (recent_release(8), false),
-        (without_health(1, 7), true),
-        (without_health(1, 8), false),
-        (without_health(2, 7), false),
-    ];
-    for (report, is_old) in cases {
+    for (directory_version, is_old) in [(7, true), (8, false), (0, false)] {
+        let report = HealthReport { directory_version, ..HealthReport::default() };
         let mut survey = Survey::new(reports(4, &[1, 2, 3]));
         survey.require_directory(8);
         survey.update([(NodeId(4), report)].into());
@@ -230,7 +214,7 @@ fn a_replica_being_rebuilt_is_not_a_voter_even_if_the_leader_reports_no_voters()
     let meta = before.range(RangeId::META).unwrap();
     let mut next = meta.target();
     next.voters[2].generation = meta.next_generation();
-    let rebuilding = meta.begin(next, &before, LEVEL).unwrap();
+    let rebuilding = meta.begin(next, &before).unwrap();
     let directory = Directory::of_meta(rebuilding, before.nodes().cloned());
     let mut reports = reports(3, &[1, 2, 3]);
     node(&mut reports, 1).replicas[0].leader = Some(LeaderView::default());
@@ -245,7 +229,7 @@ fn a_range_that_grows_from_one_voter_needs_that_voter_until_the_change_is_record
     meta.learners.push(ReplicaId { node: NodeId(2), generation: Generation(1) });
     let joining = ReplicaId { node: NodeId(3), generation: meta.next_generation() };
     let next = Placement { voters: meta.replicas().chain([joining]).collect(), learners: vec![] };
-    let growing = meta.begin(next, &before, LEVEL).unwrap();
+    let growing = meta.begin(next, &before).unwrap();
     // The leader's joint configuration has all three.
     let mut reports = reports(3, &[1, 2, 3]);
     node(&mut reports, 3).replicas[0].generation = joining.generation.0;
@@ -341,7 +325,7 @@ fn the_two_directions_of_a_link_are_one_problem() {
     );
     assert_eq!(
         with_way_back(|report| report.unreachable.push(1)),
-        "the link n1-n2 is broken; n3 carries its traffic, but not the connections that n2 opens: an end runs an earlier release"
+        "the link n1-n2 is broken; n3 carries its traffic, but not the connections that n2 opens: the search for a relay has not finished"
     );
 }
 
@@ -376,10 +360,11 @@ fn the_problems_name_five_links_and_begin_with_those_without_a_detour() {
 }
 
 #[test]
-fn another_setting_for_detours_is_a_warning_but_an_earlier_release_is_not() {
+fn another_setting_for_detours_is_a_warning() {
     let mut reports = reports(3, &[1, 2, 3]);
-    node(&mut reports, 2).detours = "any".into();
+    reports.values_mut().for_each(|report| report.detours = "any".into());
     assert_eq!(unequal_setting("any", &reports), None);
+    node(&mut reports, 1).detours = "off".into();
     assert!(unequal_setting("off", &reports).unwrap().contains("n2 with --detours any"));
 }
 
