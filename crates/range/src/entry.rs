@@ -49,8 +49,8 @@ pub enum EntryKind {
     Expire = 15,
     /// A sweep that keeps tombstones for longer than late writes require.
     KeepingSweep = 16,
-    /// Raises the range's feature level.
-    RaiseLevel = 17,
+    /// Raises the version of the range's rules.
+    RaiseRules = 17,
     /// From here on, a fold that wins a register replaces its dependencies.
     ReplaceDeps = 18,
 }
@@ -92,10 +92,10 @@ pub enum Body {
     Split(Split),
     /// Kind [`EntryKind::Expire`]: removes those of these keys that are due.
     Expire(Expire),
-    /// Kind [`EntryKind::RaiseLevel`]: later entries are applied by the rules of at least this level.
-    RaiseLevel(u32),
+    /// Kind [`EntryKind::RaiseRules`]: later entries are applied by at least this version of the rules.
+    RaiseRules(u32),
     /// Kind [`EntryKind::ReplaceDeps`]: later folds [replace dependencies](crate::Rules::folds_replace_deps). It also
-    /// raises the range to [`LOSING_FOLDS_LEVEL`](crate::LOSING_FOLDS_LEVEL), so that only winners change a register.
+    /// raises the range to [`LOSING_FOLDS_RULES`](crate::LOSING_FOLDS_RULES), so that only winners change a register.
     ReplaceDeps,
 }
 
@@ -276,7 +276,7 @@ impl Entry {
             Body::Expire(_) => EntryKind::Expire,
             Body::Audit(_) => EntryKind::Audit,
             Body::Split(_) => EntryKind::Split,
-            Body::RaiseLevel(_) => EntryKind::RaiseLevel,
+            Body::RaiseRules(_) => EntryKind::RaiseRules,
             Body::ReplaceDeps => EntryKind::ReplaceDeps,
         };
         let head = (kind as u8, header);
@@ -295,7 +295,7 @@ impl Entry {
             Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
             Body::Split(split) => codec::encode(VERSION, &(head, split)),
-            Body::RaiseLevel(level) => codec::encode(VERSION, &(head, level)),
+            Body::RaiseRules(version) => codec::encode(VERSION, &(head, version)),
             Body::ReplaceDeps => codec::encode(VERSION, &head),
         };
         bytes.into()
@@ -319,7 +319,7 @@ impl Entry {
         const AUDIT: u8 = EntryKind::Audit as u8;
         const EXPIRE: u8 = EntryKind::Expire as u8;
         const KEEPING: u8 = EntryKind::KeepingSweep as u8;
-        const RAISE: u8 = EntryKind::RaiseLevel as u8;
+        const RAISE: u8 = EntryKind::RaiseRules as u8;
         const REPLACE: u8 = EntryKind::ReplaceDeps as u8;
         match bytes {
             [
@@ -339,7 +339,7 @@ impl Entry {
                         Body::Sweep(Sweep { keep_deletes_ms, ..sweep })
                     }
                     EXPIRE => Body::Expire(Expire::decode(rest)?),
-                    RAISE => Body::RaiseLevel(codec::decode_to_end("log entry", rest)?),
+                    RAISE => Body::RaiseRules(codec::decode_to_end("log entry", rest)?),
                     REPLACE => {
                         codec::decode_to_end("log entry", rest).map(|()| Body::ReplaceDeps)?
                     }

@@ -167,7 +167,7 @@ fn entries() -> Vec<Entry> {
         Body::Expire(Expire { keys: vec![Key::new(b"k").unwrap()], replaced: Vec::new() }),
         write(extended()),
         Body::Audit(Audit { format: 1 }),
-        Body::RaiseLevel(crate::LOSING_FOLDS_LEVEL),
+        Body::RaiseRules(crate::LOSING_FOLDS_RULES),
         Body::ReplaceDeps,
     ]);
     bodies.into_iter().map(|body| entry(1_000, body)).collect()

@@ -108,7 +108,7 @@ pub use latitude_crdt::{
     Touched, Traits, Value, ValueType,
 };
 pub use meta::{
-    FEATURE_LEVEL, LOCKS_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta, Rules,
+    LOCKS_RULES, LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta, Rules,
 };
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};

@@ -18,7 +18,7 @@ use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
 use crate::injected;
-use crate::meta::{LOSING_FOLDS_LEVEL, RangeMeta, Rules};
+use crate::meta::{LOSING_FOLDS_RULES, RangeMeta, Rules};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::{FOLDED, ValueRow};
 use crate::staged::Staged;
@@ -259,7 +259,7 @@ impl MergeContext {
     /// latest one. Watches, backups and conditions would take a new commit timestamp for a change. No reader of the
     /// row sees an effect of this fold, so none needs its dependencies.
     fn keeps(&self, row: &ValueRow, write: &Write<'_>) -> bool {
-        (self.rules.level >= LOSING_FOLDS_LEVEL || row.touched().is_some())
+        (self.rules.version >= LOSING_FOLDS_RULES || row.touched().is_some())
             && self.value_type == ValueType::Register
             && write.logged.is_none()
             && write.time() <= row.version
@@ -409,7 +409,7 @@ impl MergeContext {
         if is_readable {
             staged.keep_replaced(key, &row_key, &row);
         }
-        // Below `LOSING_FOLDS_LEVEL`, a fold that loses gets here. It changes no value.
+        // Below `LOSING_FOLDS_RULES`, a fold that loses gets here. It changes no value.
         if self.value_type != ValueType::Register || before.version != Some(row.version) {
             staged.record(key, &row, self.at.commit_ts, cause);
         }

@@ -11,15 +11,16 @@ use crate::entry::Admission;
 
 const VERSION: u8 = 1;
 
-/// The highest feature level this version knows. A range's own level only rises through its log.
-pub const FEATURE_LEVEL: u32 = LOCKS_LEVEL;
-/// The level of a new range. Each node creates its replica on its own, so all versions must agree on it (INV-9).
-const FIRST_LEVEL: u32 = 1;
-/// From this level of a range on, a fold that does not win a register leaves its row as it is. Below it, the row
+/// The newest version of the rules that this program knows. All earlier ones are stored formats: every new range starts
+/// at the first, and only its log raises it.
+pub const NEWEST_RULES: u32 = LOCKS_RULES;
+/// The rules of a new range. Each node creates its replica on its own, so all releases must agree on it (INV-9).
+const FIRST_RULES: u32 = 1;
+/// From these rules on, a fold that does not win a register leaves its row as it is. Before them, the row
 /// gets the fold's commit timestamp and dependencies.
-pub const LOSING_FOLDS_LEVEL: u32 = 2;
-/// A range has this level from its first yes vote on. So a version that would ignore its locks cannot apply its log.
-pub const LOCKS_LEVEL: u32 = 3;
+pub const LOSING_FOLDS_RULES: u32 = 2;
+/// A range has these rules from its first yes vote on. So a program that would ignore its locks cannot apply its log.
+pub const LOCKS_RULES: u32 = 3;
 /// The bit of [`Rules::folds_replace_deps`] in the stored number.
 const REPLACES_DEPS_BIT: u32 = 1 << 8;
 
@@ -52,42 +53,42 @@ pub struct RangeMeta {
     pub gc_commit_ts: CommitTimestamp,
     /// The dependencies of the dropped tombstones.
     pub gc_deps: Dependencies,
-    /// The rules by which entries are applied.
+    /// The rules by which entries are applied. The files of a recovery store them under the other name.
     #[serde(rename = "feature_level")]
     pub rules: Rules,
 }
 
 /// The rules of a range. Only its log changes them, so all replicas switch at one position (INV-9).
 ///
-/// They are stored as one number, also in snapshots and in the files of a recovery. A release that knows only the level
-/// reads a flag as a level that it lacks, and does not apply the log.
+/// They are stored as one number, also in snapshots and in the files of a recovery. A release that lacks a flag
+/// reads it as an unknown version, and does not apply the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 pub struct Rules {
-    /// The feature level of the range, which is not that of the cluster.
-    pub level: u32,
+    /// The version of the rules. It is unrelated to the cluster's feature level.
+    pub version: u32,
     /// Whether a fold that wins a register replaces the row's dependencies, instead of adding its own. This is no
-    /// level, because one above [`LOCKS_LEVEL`] would mean that the range [has had locks](RangeMeta::has_had_locks).
+    /// version, because one above [`LOCKS_RULES`] would mean that the range [has had locks](RangeMeta::has_had_locks).
     pub folds_replace_deps: bool,
 }
 
 impl Rules {
-    /// Raises the level to at least `level`.
-    pub(crate) fn raise(&mut self, level: u32) {
-        self.level = self.level.max(level);
+    /// Raises the version to at least `version`.
+    pub(crate) fn raise(&mut self, version: u32) {
+        self.version = self.version.max(version);
     }
 }
 
 impl From<u32> for Rules {
     fn from(stored: u32) -> Self {
         let folds_replace_deps = stored & REPLACES_DEPS_BIT != 0;
-        Self { level: stored & !REPLACES_DEPS_BIT, folds_replace_deps }
+        Self { version: stored & !REPLACES_DEPS_BIT, folds_replace_deps }
     }
 }
 
 impl From<Rules> for u32 {
-    fn from(Rules { level, folds_replace_deps }: Rules) -> Self {
-        if folds_replace_deps { level | REPLACES_DEPS_BIT } else { level }
+    fn from(Rules { version, folds_replace_deps }: Rules) -> Self {
+        if folds_replace_deps { version | REPLACES_DEPS_BIT } else { version }
     }
 }
 
@@ -159,7 +160,7 @@ impl RangeMeta {
             origins: Vec::new(),
             gc_commit_ts: CommitTimestamp::ZERO,
             gc_deps: Dependencies::default(),
-            rules: Rules { level: FIRST_LEVEL, folds_replace_deps: false },
+            rules: Rules { version: FIRST_RULES, folds_replace_deps: false },
         }
     }
 
@@ -170,7 +171,7 @@ impl RangeMeta {
 
     /// Whether a transaction has ever locked a key in the range, or in the range that it split from.
     pub fn has_had_locks(&self) -> bool {
-        self.rules.level >= LOCKS_LEVEL
+        self.rules.version >= LOCKS_RULES
     }
 
     /// Whether the key belongs to the range.
@@ -206,7 +207,7 @@ mod tests {
         meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
-        meta.rules = Rules { level: LOSING_FOLDS_LEVEL, folds_replace_deps: true };
+        meta.rules = Rules { version: LOSING_FOLDS_RULES, folds_replace_deps: true };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d00800800808080120100000000000000000000008202");
         assert_eq!(RangeMeta::decode(&meta.encode()), Ok(meta));

@@ -19,7 +19,7 @@ use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
-use crate::meta::{FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Origin, OriginState, RangeMeta};
+use crate::meta::{LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta};
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::FOLDED;
 use crate::staged::Staged;
@@ -113,8 +113,8 @@ impl Range {
     fn check_can_apply(&self) -> Result<(), ApplyError> {
         match &self.failed {
             Some(error) => Err(error.clone()),
-            None if self.meta.rules.level > FEATURE_LEVEL => {
-                Err(ApplyError::Unsupported("a newer feature level"))
+            None if self.meta.rules.version > NEWEST_RULES => {
+                Err(ApplyError::Unsupported("newer rules"))
             }
             None => Ok(()),
         }
@@ -175,12 +175,12 @@ impl Range {
                     )?;
                 }
                 Body::Split(split) => child = self.split(split, staged).map(Box::new),
-                Body::RaiseLevel(level) => {
-                    self.meta.rules.raise(*level);
+                Body::RaiseRules(version) => {
+                    self.meta.rules.raise(*version);
                     self.check_can_apply()?;
                 }
                 Body::ReplaceDeps => {
-                    self.meta.rules.raise(LOSING_FOLDS_LEVEL);
+                    self.meta.rules.raise(LOSING_FOLDS_RULES);
                     self.meta.rules.folds_replace_deps = true;
                 }
                 // The caller audits the state after this entry.

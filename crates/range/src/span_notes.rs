@@ -79,7 +79,7 @@ impl SpanNotes {
             | Body::Seal(_)
             | Body::Sealed(..)
             | Body::Audit(_)
-            | Body::RaiseLevel(_)
+            | Body::RaiseRules(_)
             | Body::ReplaceDeps => {}
         }
     }

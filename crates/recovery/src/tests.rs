@@ -4,7 +4,7 @@ use latitude_directory::{
     Address, Change, Counter, Directory, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState,
     RangeRecord, key,
 };
-use latitude_range::{LOCKS_LEVEL, Origin, OriginState, RangeMeta};
+use latitude_range::{LOCKS_RULES, Origin, OriginState, RangeMeta};
 use latitude_types::{
     ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Generation, Key, KeySpan, KeyspaceId,
     Level, NodeId, RangeId, ReplicaId, StoreId, Timestamp,
@@ -213,7 +213,7 @@ fn the_preview_lists_the_open_transactions_of_a_range_that_may_lose_writes() {
     let key = Key::new(b"k").unwrap();
     let with_record = |node| {
         let mut locked = meta(DATA.0, KeySpan::all(), 10);
-        locked.rules.level = LOCKS_LEVEL;
+        locked.rules.version = LOCKS_RULES;
         let transactions = vec![vec![(KeyspaceId::DEFAULT, key.clone())]];
         survey(node, [Replica { transactions, ..replica(node, locked) }])
     };

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use latitude_range::{FEATURE_LEVEL, RangeMeta};
+use latitude_range::{NEWEST_RULES, RangeMeta};
 use latitude_storage::{Column, View, key};
 use latitude_types::{RangeId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -115,10 +115,10 @@ impl Header {
         if !fits {
             return Some(format!("the span of {id} in the snapshot does not match this replica's"));
         }
-        if self.meta.rules.level > FEATURE_LEVEL {
-            let level = self.meta.rules.level;
+        if self.meta.rules.version > NEWEST_RULES {
+            let version = self.meta.rules.version;
             return Some(format!(
-                "{id} is at feature level {level}, but this version supports at most {FEATURE_LEVEL}: upgrade this node"
+                "{id} has version {version} of the rules, but this program supports at most {NEWEST_RULES}: upgrade this node"
             ));
         }
         None
@@ -175,6 +175,6 @@ mod tests {
         assert!(unfit(|meta| meta.id = RangeId(5)).is_some());
         assert!(unfit(|meta| meta.keyspace = KeyspaceId(17)).is_some());
         assert!(unfit(|meta| meta.span = KeySpan::all()).is_some());
-        assert!(unfit(|meta| meta.rules.level = FEATURE_LEVEL + 1).is_some());
+        assert!(unfit(|meta| meta.rules.version = NEWEST_RULES + 1).is_some());
     }
 }

@@ -21,7 +21,7 @@ use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
 use latitude_probe::InjectedBug;
 use latitude_range::{
-    Body, FoldCursor, LOSING_FOLDS_LEVEL, Origin, OriginState, Segment, ValueType, has_folded,
+    Body, FoldCursor, LOSING_FOLDS_RULES, Origin, OriginState, Segment, ValueType, has_folded,
 };
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use tokio::sync::{mpsc, oneshot};
@@ -388,8 +388,8 @@ fn missing_rules(handle: &Replica, backlog: Backlog) -> Option<Body> {
         return None;
     }
     let rules = handle.group.summary()?.meta.rules;
-    let lacks_level = rules.level < LOSING_FOLDS_LEVEL;
-    if rules.folds_replace_deps || !lacks_level && backlog == Backlog::Empty {
+    let lacks_rules = rules.version < LOSING_FOLDS_RULES;
+    if rules.folds_replace_deps || !lacks_rules && backlog == Backlog::Empty {
         return None;
     }
     Some(Body::ReplaceDeps)

@@ -17,7 +17,7 @@ use crate::extension;
 use crate::fold::has_folded;
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
-use crate::meta::LOCKS_LEVEL;
+use crate::meta::LOCKS_RULES;
 use crate::record::Record;
 use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::span_set::SpanSet;
@@ -221,7 +221,7 @@ impl Range {
         if !self.locks.has_room_for(&record) {
             return Ok(self.decide(operation, Outcome::Aborted(Abort::TooManyRecords), deps));
         }
-        self.meta.rules.raise(LOCKS_LEVEL);
+        self.meta.rules.raise(LOCKS_RULES);
         self.put_record(record, staged);
         Ok(Reply::voted(Vote::Yes(context.at.commit_ts), deps))
     }

@@ -15,9 +15,9 @@ use super::*;
 use crate::fuzz::{delta, entry, operation};
 use crate::row::counts;
 use crate::{
-    Attempt, Body, Cause, Change, Delta, Entry, Expire, Extension, FEATURE_LEVEL,
-    LOSING_FOLDS_LEVEL, Operation, Outcome, Prepare, Range, Reader, Reply, Segment, SegmentDelta,
-    Split, Staged, Step, Sweep, Transaction, TransactionWrite, Write, WriteResult,
+    Attempt, Body, Cause, Change, Delta, Entry, Expire, Extension, LOSING_FOLDS_RULES,
+    NEWEST_RULES, Operation, Outcome, Prepare, Range, Reader, Reply, Segment, SegmentDelta, Split,
+    Staged, Step, Sweep, Transaction, TransactionWrite, Write, WriteResult,
 };
 
 const FIRST: RangeId = RangeId(4);
@@ -284,7 +284,7 @@ impl Pair {
             9 => self.blind.restart(),
             10 => self.is_away = true,
             11 | 12 => self.come_back(),
-            13 => drop(self.apply(key, Body::RaiseLevel(LOSING_FOLDS_LEVEL))),
+            13 => drop(self.apply(key, Body::RaiseRules(LOSING_FOLDS_RULES))),
             14..=16 => drop(self.apply(key, Body::ReplaceDeps)),
             // A touch of a put that is not folded yet raises the version.
             17 | 18 => {
@@ -390,7 +390,7 @@ fn a_fold_that_wins_a_due_register_is_the_only_change_at_every_replica() {
 #[test]
 fn a_fold_that_wins_adds_its_dependencies_before_the_rule_and_replaces_them_after_it() {
     let (mut pair, key) = (Pair::new(), &key(0));
-    pair.apply(key, Body::RaiseLevel(LOSING_FOLDS_LEVEL));
+    pair.apply(key, Body::RaiseRules(LOSING_FOLDS_RULES));
     pair.fold_put(key, pair.now);
     pair.fold_put(key, pair.now);
     assert_eq!(pair.row(key).unwrap().deps, deps(&[1, 2]));
@@ -401,20 +401,20 @@ fn a_fold_that_wins_adds_its_dependencies_before_the_rule_and_replaces_them_afte
 }
 
 #[test]
-fn the_rule_does_not_mean_locks_and_outlasts_levels_splits_and_transactions() {
+fn the_rule_does_not_mean_locks_and_outlasts_versions_splits_and_transactions() {
     let (mut pair, [low, high]) = (Pair::new(), &[key(0), key(3)]);
     let state = |pair: &Pair, key| {
         let stored = Range::open(pair.meta(key).id, &pair.blind.engine).unwrap();
         (stored.meta().rules.folds_replace_deps, stored.meta().has_had_locks())
     };
     pair.apply(low, Body::ReplaceDeps);
-    assert_eq!(pair.meta(low).rules.level, LOSING_FOLDS_LEVEL);
-    pair.apply(low, Body::RaiseLevel(LOSING_FOLDS_LEVEL));
+    assert_eq!(pair.meta(low).rules.version, LOSING_FOLDS_RULES);
+    pair.apply(low, Body::RaiseRules(LOSING_FOLDS_RULES));
     pair.split(high);
     assert_eq!([state(&pair, low), state(&pair, high)], [(true, false); 2]);
     pair.play(Choice { action: 5, key: 0, lag_ms: 0, ttl_ms: None, deletes: false });
     pair.apply(low, Body::ReplaceDeps);
     assert_eq!([state(&pair, low), state(&pair, high)], [(true, true), (true, false)]);
-    pair.apply(high, Body::RaiseLevel(FEATURE_LEVEL));
+    pair.apply(high, Body::RaiseRules(NEWEST_RULES));
     assert!(state(&pair, high).0);
 }

@@ -1,7 +1,7 @@
 //! Finding the changes after a mark by a scan of the base.
 
 use latitude_range::{
-    Body, ChangePage, Delta, FEATURE_LEVEL, LOSING_FOLDS_LEVEL, Op, Since, ValueType,
+    Body, ChangePage, Delta, LOSING_FOLDS_RULES, NEWEST_RULES, Op, Since, ValueType,
 };
 use latitude_types::KeySpan;
 
@@ -81,7 +81,7 @@ fn a_sweep_keeps_tombstones_for_as_long_as_its_entry_demands() {
 fn a_fold_that_loses_or_repeats_the_winner_is_no_change() {
     for op in [put("new"), Op::Delete] {
         let mut log = Log::new(ValueType::Register);
-        log.apply(2, Body::RaiseLevel(LOSING_FOLDS_LEVEL));
+        log.apply(2, Body::RaiseRules(LOSING_FOLDS_RULES));
         let winner = delta(20, op, None);
         log.fold(30, std::slice::from_ref(&winner));
         let row = log.row("k");
@@ -94,7 +94,7 @@ fn a_fold_that_loses_or_repeats_the_winner_is_no_change() {
 
 /// INV-9: stored logs have such entries, and a new range starts with these rules.
 #[test]
-fn a_fold_that_loses_sets_the_commit_timestamp_until_the_log_raises_the_level() {
+fn a_fold_that_loses_sets_the_commit_timestamp_until_the_log_raises_the_rules() {
     let mut log = Log::new(ValueType::Register);
     log.write(20, "k", put("new"), None);
     log.fold(30, &[delta(10, put("old"), None)]);
@@ -102,7 +102,7 @@ fn a_fold_that_loses_sets_the_commit_timestamp_until_the_log_raises_the_level() 
 }
 
 #[test]
-fn a_replica_stops_at_a_level_that_it_does_not_know() {
+fn a_replica_stops_at_rules_that_it_does_not_know() {
     let mut log = Log::new(ValueType::Register);
-    assert!(log.0.apply(&[entry(2, Body::RaiseLevel(FEATURE_LEVEL + 1))]).is_err());
+    assert!(log.0.apply(&[entry(2, Body::RaiseRules(NEWEST_RULES + 1))]).is_err());
 }

@@ -131,8 +131,8 @@ fn the_layout_of_a_compact_position_never_changes() {
 }
 
 #[test]
-fn the_layout_of_a_raised_level_never_changes() {
-    let raise = entry(9, Body::RaiseLevel(2));
+fn the_layout_of_raised_rules_never_changes() {
+    let raise = entry(9, Body::RaiseRules(2));
     assert_eq!(hex::encode(raise.encode()), "0111808080120104011002");
     assert_eq!(latitude_range::Entry::decode(&raise.encode()), Ok(raise));
 }

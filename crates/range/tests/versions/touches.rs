@@ -1,6 +1,6 @@
 //! Touches, in every order in which they can meet puts, deletes, expiries and sweeps.
 
-use latitude_range::{Body, Delta, FEATURE_LEVEL, Op, Touched, ValueRow, ValueType, WriteResult};
+use latitude_range::{Body, Delta, NEWEST_RULES, Op, Touched, ValueRow, ValueType, WriteResult};
 use proptest::prelude::*;
 
 use super::{Log, delta, put, seeded, sweep, time};
@@ -136,7 +136,7 @@ proptest! {
         let deltas: Vec<_> = arrived().map(|(_, delta)| delta.clone()).collect();
         let mut log = Log::new(ValueType::Register);
         if is_raised {
-            log.apply(2, Body::RaiseLevel(FEATURE_LEVEL));
+            log.apply(2, Body::RaiseRules(NEWEST_RULES));
         }
         for (folded, at) in (0..=deltas.len()).zip((200..).step_by(50)) {
             prop_assert_eq!(log.read_with(1_000, &deltas[folded..]).map(summary), Some(expected));

@@ -312,7 +312,8 @@ impl Values {
             if !is_new || !origin_timestamps.insert((delta.origin, delta.origin_ts)) {
                 continue;
             }
-            if let Some(left) = self.key(&delta.key, after).fold(&delta, at.time, after.rules.level)
+            if let Some(left) =
+                self.key(&delta.key, after).fold(&delta, at.time, after.rules.version)
             {
                 let content = left.map_or(Content::Deleted, Content::Plain);
                 self.winners.push((delta.time(), delta.key, content, at));
@@ -406,7 +407,7 @@ mod tests {
         };
         let value = || Content::Plain(Bytes::from_static(b"v"));
         let mut model = Expiring::of(ValueType::Register);
-        model.fold(&put, folded, latitude_range::FEATURE_LEVEL);
+        model.fold(&put, folded, latitude_range::NEWEST_RULES);
         model.expire(folded.next(), folded.next());
         assert!(is(&model, value(), folded, Some(expires)) && !is(&model, value(), folded, None));
         model.expire(expires, expires);

@@ -103,7 +103,7 @@ fn the_layouts_of_a_record_and_of_a_finished_row_never_change() {
         &store.row("b").unwrap().encode(),
         "01 8080801401 feffffff0f 80808012010100 00 00 0000000000",
     );
-    assert_eq!(store.range("a").meta().rules.level, 3);
+    assert_eq!(store.range("a").meta().rules.version, 3);
 }
 
 #[test]

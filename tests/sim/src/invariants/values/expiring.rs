@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_range::{
-    Delta, LOSING_FOLDS_LEVEL, LockOp, Op, Precondition, TransactionWrite, ValueRow, ValueType,
+    Delta, LOSING_FOLDS_RULES, LockOp, Op, Precondition, TransactionWrite, ValueRow, ValueType,
     WriteResult,
 };
 use latitude_types::{CommitTimestamp, OperationId, Timestamp, WriteTime};
@@ -52,13 +52,13 @@ impl Expiring {
         &mut self,
         delta: &Delta,
         now: Timestamp,
-        range_level: u32,
+        rules_version: u32,
     ) -> Option<Option<Bytes>> {
         self.model.fold(delta);
         let is_first = self.spent.insert(delta.id);
         self.spent.extend(&delta.removed_ids);
         let loses = matches!(self.model, Model::Register(_)) && self.latest >= Some(delta.time());
-        if !loses || range_level < LOSING_FOLDS_LEVEL {
+        if !loses || rules_version < LOSING_FOLDS_RULES {
             self.wrote(delta.time(), delta.ttl_ms().filter(|_| is_first), now);
         }
         self.expire_register(now);
