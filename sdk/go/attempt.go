@@ -24,13 +24,10 @@ const (
 // attempt sends the command once. It returns the link too, unless the command was not sent or the
 // attempt was abandoned.
 func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Error) {
-	if l.featureLevel < featureLevelOf(c.command) {
-		return nil, nil, refusal("NOT_ENABLED", l.conn.address+" is too old for this operation: upgrade all nodes")
-	}
 	sent := time.Now()
 	left := c.deadline.Sub(sent)
 	c.patience = max(c.patience, l.seen().patience())
-	c.timeout = c.timeoutAt(l, sent)
+	c.timeout = c.timeoutAt(sent)
 	c.command.TimeoutMs = uint32(max(min(c.timeout, left).Milliseconds(), 1))
 	c.trace.onAttempt(l)
 	a, failure := l.send(c.command, c.session)
@@ -63,12 +60,8 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 
 // timeoutAt returns the time that the node gets for an attempt. A slow node gets more, so that it
 // does not drop work that would come again.
-func (c *call) timeoutAt(l *link, now time.Time) time.Duration {
+func (c *call) timeoutAt(now time.Time) time.Duration {
 	if c.isUrgent || len(c.weaker) > 0 || len(c.command.Accept) > 0 {
-		return c.patience
-	}
-	if l.seen().framesRead == 0 {
-		// Without progress frames, only its timeouts show that a slow node is alive.
 		return c.patience
 	}
 	if len(c.nodes.target.seeds) == 1 {

@@ -12,7 +12,9 @@ import (
 )
 
 const (
-	helloTimeout = 5 * time.Second
+	// The feature level of release 0.6.0.
+	featureLevelMin = 9
+	helloTimeout    = 5 * time.Second
 	// How long a usable node waits for the reply of a better one.
 	choiceTimeout = 500 * time.Millisecond
 	// How long greetings continue after the choice, if the region of an address is unknown.
@@ -152,12 +154,12 @@ func (n *nodes) greet(ctx context.Context, address string, known *pb.HelloReply)
 	case err != nil:
 		failure = conn.failure(err)
 		failure.Outcome = pb.Outcome_OUTCOME_NOT_APPLIED
+	case hello.FeatureLevel < featureLevelMin:
+		failure = unsent("%s: it runs version %s, but this SDK needs nodes of 0.6.0 or later: upgrade it", address, hello.Version)
 	case hello.NotServing != "":
 		failure = unsent("%s: %s", address, hello.NotServing)
 	case len(hello.ClusterId) == 0:
 		failure = unsent("%s belongs to no cluster yet: run `latitude init`", address)
-	case hello.SessionSlots == 0:
-		failure = unsent("%s has version %s, which is too old for this client: upgrade it", address, hello.Version)
 	case known != nil && !bytes.Equal(hello.ClusterId, known.ClusterId):
 		isForeign = true
 		failure = unsent("%s belongs to another cluster than the node that this client has used before", address)

@@ -22,7 +22,7 @@ type silentNode struct {
 }
 
 func (*silentNode) Hello(context.Context, *pb.HelloRequest) (*pb.HelloReply, error) {
-	return &pb.HelloReply{ClusterId: make([]byte, 16), Clock: 1 << 50, SessionSlots: slotsMax}, nil
+	return &pb.HelloReply{ClusterId: make([]byte, 16), Clock: 1 << 50, SessionSlots: slotsMax, FeatureLevel: featureLevelMin}, nil
 }
 
 func (n *silentNode) Stream(stream pb.Latitude_StreamServer) error {

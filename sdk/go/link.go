@@ -48,10 +48,10 @@ type frame struct {
 
 // A link is the command stream to one node, with the session slots on it.
 type link struct {
-	conn               *connection
-	region             string
-	opened             time.Time
-	node, featureLevel uint32
+	conn   *connection
+	region string
+	opened time.Time
+	node   uint32
 	// A detour uses no slots, because they merge the tokens of only one stream.
 	isDetour bool
 
@@ -72,7 +72,7 @@ type link struct {
 
 func newLink(conn *connection, hello *pb.HelloReply, mu *sync.Mutex, ids *ids) *link {
 	l := &link{
-		conn: conn, region: hello.Region, opened: time.Now(), node: hello.Node, featureLevel: hello.FeatureLevel,
+		conn: conn, region: hello.Region, opened: time.Now(), node: hello.Node,
 		mu: mu, hasFrames: sync.NewCond(mu), ids: ids, pending: map[uint64]*attempt{},
 		lastFrame: 1, // The first frame requests progress.
 	}

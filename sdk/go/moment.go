@@ -2,7 +2,6 @@ package latitude
 
 import (
 	"context"
-	"errors"
 	"sync"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -54,7 +53,7 @@ func (m *moment) read(ctx context.Context, send func(opaque []byte) (*pb.Reply, 
 	}
 	reply, err := m.try(ctx, send)
 	switch {
-	case reply != nil || err != nil && (m.isRequired || !errors.Is(err, Reason("NOT_ENABLED"))):
+	case reply != nil || err != nil:
 		return reply, err
 	case m.isRequired:
 		return nil, invalid("this run of the function is discarded, and another one follows: pass this error on")
@@ -83,17 +82,13 @@ func (m *moment) try(ctx context.Context, send func(opaque []byte) (*pb.Reply, e
 	if err != nil {
 		return nil, err
 	}
-	// HAZARD: an older node ignores the moment, and returns current rows.
 	echo := reply.Moment
-	if echo == nil {
-		return nil, notEnabled("Read")
-	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.isLost {
-		m.opaque, m.isLost = echo.Moment, echo.RunAgain || !m.isRequired && !echo.Exact
+		m.opaque, m.isLost = echo.GetMoment(), echo.GetRunAgain() || !m.isRequired && !echo.GetExact()
 	}
-	if echo.RunAgain || m.isRequired && m.isLost {
+	if echo.GetRunAgain() || m.isRequired && m.isLost {
 		return nil, nil
 	}
 	return reply, nil

@@ -11,7 +11,7 @@ import (
 
 // progress is what the frames of a node show about a link. It tells a slow link from a dead one.
 type progress struct {
-	// The command frames that the node has read. It stays 0 if the node does not report progress.
+	// The command frames that the node has read. It is 0 until the first report.
 	framesRead uint64
 	// When the last frame arrived, the last one with replies or a part, and the last success.
 	heard, replied, served time.Time

@@ -107,9 +107,6 @@ func (c *Client) nextPage(ctx context.Context, unread *cursor, reduce *pb.Reduct
 	}
 	page := reply.GetScan()
 	unread.advance(page, len(page.GetRows()))
-	if o.snapshot && !page.GetSnapshot() {
-		return nil, false, notEnabled("a snapshot")
-	}
 	if o.snapshot && !unread.isDone() {
 		return nil, false, newError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
 	}
@@ -128,8 +125,4 @@ func (c *Client) readPage(ctx context.Context, scan *pb.Scan) (*pb.Reply, error)
 
 func scanCommand(scan *pb.Scan) *pb.Command {
 	return &pb.Command{Operation: &pb.Command_Scan{Scan: scan}}
-}
-
-func notEnabled(feature string) *Error {
-	return newError("NOT_ENABLED", "a node is too old for %s: upgrade the cluster", feature)
 }

@@ -120,9 +120,6 @@ func (tx *Tx) scanMerged(ctx context.Context, name string, scan cursor, buffered
 			return nil, err
 		}
 		page, counted := reply.GetScan(), 0
-		if request.ReportMarks && len(page.GetMarks()) == 0 {
-			return nil, notEnabled("a scan in a transaction")
-		}
 		for _, row := range page.GetRows() {
 			if row.Typed != nil && len(buffered) > 0 {
 				return nil, invalid("the transaction scans a key after writing it, which only registers allow")

@@ -10,7 +10,8 @@
 //! `op`, `args` and the other fields have the names of the Python SDK. `session` names a session that the operation
 //! `session` has made, and `name` names a watch or a lock. `update` appends its second argument to the value,
 //! or deletes the key if that is null. `handle` has the defaults of a keyspace handle, and `leader` is the next
-//! result of an observer. [`calls`], [`everyday`], [`queries`] and [`transactions`] show all operations.
+//! result of an observer. The error of `connect` also has its `message`. [`calls`], [`everyday`], [`queries`] and
+//! [`transactions`] show all operations.
 //!
 //! [`wire`] checks the rules of `docs/guide/grpc.md` against scripted nodes. The other modules use real nodes.
 

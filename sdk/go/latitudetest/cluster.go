@@ -41,7 +41,7 @@ func StartCluster(t testing.TB, opts ...Option) *Cluster {
 		args = append(args, "--adversary")
 	}
 	var ready struct{ URLs, Addresses map[string]string }
-	started, err := run(t, &ready, program(), args...)
+	started, err := run(t, &ready, args...)
 	if err != nil {
 		t.Fatalf("the cluster did not start: %v", err)
 	}

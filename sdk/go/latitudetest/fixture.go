@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,22 +19,6 @@ import (
 
 // Above the program's own limits, whose errors are more precise.
 const replyTimeout = 2 * time.Minute
-
-// startOldNode does the work of "start --fixture" for the program of 0.4.0, which is $0.
-const startOldNode = `
-home=$(mktemp -d "${TMPDIR:-/tmp}/latitude-XXXXXX") || exit
-stop() { trap '' TERM PIPE; kill -9 $! 2>/dev/null; wait; rm -rf "$home"; exit; }
-trap stop TERM PIPE
-"$0" start --listen=127.0.0.1:0 --log-format=json --free-space-floor=0 --store "$home/store" >"$home/log" 2>&1 &
-until grep -s '"message":"listening"' "$home/log"; do
-  { kill -0 $! && kill -0 $PPID; } 2>/dev/null || { cat "$home/log" >&2; stop; }
-  sleep 0.02
-done
-read -r _
-stop
-`
-
-var errOldProgram = errors.New("the program is too old: upgrade it, or set LATITUDE_BIN")
 
 // A fixture is the program with --fixture. It prints lines of JSON, and removes itself at the end
 // of its input.
@@ -53,8 +36,8 @@ func program() string {
 }
 
 // run starts a fixture for the rest of the test, and decodes its first line into ready.
-func run(t testing.TB, ready any, name string, args ...string) (*fixture, error) {
-	command := exec.Command(name, args...)
+func run(t testing.TB, ready any, args ...string) (*fixture, error) {
+	command := exec.Command(program(), args...)
 	// A setting such as LATITUDE_JOIN could make a node a member of a real cluster.
 	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "LATITUDE_") })
 	var stderr bytes.Buffer
@@ -102,9 +85,5 @@ func (f *fixture) receive(reply any) error {
 	if json.Unmarshal(line, reply) == nil {
 		return nil
 	}
-	stderr := f.stop()
-	if strings.Contains(stderr, "unexpected argument '--fixture'") {
-		return errOldProgram
-	}
-	return fmt.Errorf("no reply from the program:\n%s%s", line, stderr)
+	return fmt.Errorf("no reply from the program:\n%s%s", line, f.stop())
 }

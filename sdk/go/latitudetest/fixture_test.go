@@ -3,10 +3,8 @@
 package latitudetest
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -35,24 +33,19 @@ func TestOnlyARunningFixtureNeedsNoCredentials(t *testing.T) {
 	mentions(t, errorOf(latitude.Connect(t.Context(), node.URL)), "example")
 }
 
-func TestAKilledTestLeavesNoFilesAlsoWithAnOldProgram(t *testing.T) {
+func TestAKilledTestLeavesNoFiles(t *testing.T) {
 	exportCredentials(t)
 	if os.Getenv("IS_KILLED_TEST") != "" {
 		Start(t)
 		t.Fatal(syscall.Kill(-os.Getpid(), syscall.SIGKILL))
 	}
-	old := filepath.Join(t.TempDir(), "old")
-	rejection := `[ "$2" = --fixture ] && echo "error: unexpected argument '$2' found" >&2 && exit 2`
-	equal(t, os.WriteFile(old, fmt.Appendf(nil, "#!/bin/sh\n%s\nexec '%s' \"$@\"", rejection, program()), 0o700), nil)
-	for _, path := range []string{program(), old} {
-		files, test := t.TempDir(), exec.Command(os.Args[0], "-test.run="+t.Name())
-		test.Env = append(os.Environ(), "IS_KILLED_TEST=1", "TMPDIR="+files, "LATITUDE_BIN="+path)
-		test.SysProcAttr, test.Stdout = detached, os.Stdout
-		mentions(t, test.Run(), "killed")
-		for began := time.Now(); len(must(os.ReadDir(files))) > 0; time.Sleep(20 * time.Millisecond) {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("the files of %s remain", path)
-			}
+	files, test := t.TempDir(), exec.Command(os.Args[0], "-test.run="+t.Name())
+	test.Env = append(os.Environ(), "IS_KILLED_TEST=1", "TMPDIR="+files)
+	test.SysProcAttr, test.Stdout = detached, os.Stdout
+	mentions(t, test.Run(), "killed")
+	for began := time.Now(); len(must(os.ReadDir(files))) > 0; time.Sleep(20 * time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Fatal("the files remain")
 		}
 	}
 }

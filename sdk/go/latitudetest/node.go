@@ -3,7 +3,6 @@
 package latitudetest
 
 import (
-	"errors"
 	"testing"
 	"time"
 
@@ -25,10 +24,7 @@ type Node struct {
 func Start(t testing.TB) Node {
 	t.Helper()
 	var ready struct{ Address string }
-	_, err := run(t, &ready, program(), "start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off")
-	if errors.Is(err, errOldProgram) {
-		_, err = run(t, &ready, "/bin/sh", "-c", startOldNode, program())
-	}
+	_, err := run(t, &ready, "start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off")
 	if err != nil {
 		t.Fatalf("the node did not start: %v", err)
 	}

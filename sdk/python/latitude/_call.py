@@ -45,10 +45,6 @@ _OF_THE_SESSION = ("REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE")
 OVERLOAD = ("TOO_MANY_REQUESTS", "DEADLINE_EXCEEDED")
 _NO_ROOM = ("DISK_FULL", "UNFOLDED_QUOTA")
 READS = ("get", "get_many", "get_part", "scan", "query", "join")
-# Nodes below this feature level cannot parse these operations.
-_EDITS_LEVEL, _EDITS = 6, ("touch", "persist", "edit", "get_part", "commit")
-# The same for a condition on a span.
-_SPANS_LEVEL = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,10 +150,6 @@ class Call:
             link = await nodes.detour(context.waiters, self._deadline) or link
             if not link.is_detour:
                 self._return_home("UNREACHABLE")
-        if link.feature_level < _SPANS_LEVEL and link.feature_level < _feature_level(command):
-            raise LatitudeError(
-                "NOT_ENABLED", f"{link.connection.address} is too old for this call: upgrade the cluster"
-            )
         self._patience = max(self._patience, link.patience)
         waiter, prepare = context.waiters(), self._take_id if self._is_write else None
         attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link), prepare)
@@ -226,11 +218,10 @@ class Call:
         """How long the node may work on an attempt. Ending it early helps only if there is another choice."""
         context = self._context
         usual = self._patience if context.is_urgent else max(self._patience, 4 * link.window.latency)
-        if _may_take_long(self._command) and link.progress.is_reported and not self._command.accept:
+        if _may_take_long(self._command) and not self._command.accept:
             usual = max(usual, min(_SNAPSHOT_SECONDS, (self._deadline - now()) / 2))
         has_choice = len(context.nodes.url.seeds) > 1 or self._weaker or self._command.accept or context.session.blocked
-        is_only_choice = link.progress.is_reported and not (has_choice or link.is_detour)
-        return max(usual, _ONLY_CHOICE_SECONDS) if is_only_choice else usual
+        return usual if has_choice or link.is_detour else max(usual, _ONLY_CHOICE_SECONDS)
 
     async def _retry(self) -> pb.Reply:
         nodes, session = self._context.nodes, self._context.session
@@ -432,18 +423,10 @@ def _tells_more(later: types.Error, earlier: types.Error, *, is_short: bool) -> 
 
 def _may_take_long(command: pb.Command) -> bool:
     if (kind := command.WhichOneof("operation")) == "commit":
-        return _feature_level(command) == _SPANS_LEVEL
+        return any(item.condition.HasField("span") for item in command.commit.conditions)
     if kind in ("get_many", "scan") and command.HasField("moment"):
         return True
     if kind not in ("scan", "query"):
         return False
     scan = command.scan if kind == "scan" else command.query.scan
     return scan.snapshot or (scan.full_page and command.level in (types.LEVEL_UNSPECIFIED, types.LEVEL_STRICT))
-
-
-def _feature_level(command: pb.Command) -> int:
-    """The feature level that a node needs for a command, or 0 for any node."""
-    if any(item.condition.HasField("span") for item in command.commit.conditions):
-        return _SPANS_LEVEL
-    has_edit = any(write.HasField("edit") for write in command.transact.writes)
-    return _EDITS_LEVEL if has_edit or command.WhichOneof("operation") in _EDITS else 0

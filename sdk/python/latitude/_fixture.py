@@ -13,25 +13,7 @@ from typing import IO, Any
 # Above the program's own limits, whose errors are more precise.
 _REPLY_SECONDS = 120
 
-# Does the work of `start --fixture` for the program of 0.4.0, which is `$0`.
-START_OLD_NODE = """
-home=$(mktemp -d "${TMPDIR:-/tmp}/latitude-XXXXXX") || exit
-stop() { trap '' TERM PIPE; kill -9 $! 2>/dev/null; wait; rm -rf "$home"; exit; }
-trap stop TERM PIPE
-"$0" start --listen=127.0.0.1:0 --log-format=json --free-space-floor=0 --store "$home/store" >"$home/log" 2>&1 &
-until grep -s '"message":"listening"' "$home/log"; do
-  { kill -0 $! && kill -0 $PPID; } 2>/dev/null || { cat "$home/log" >&2; stop; }
-  sleep 0.02
-done
-read -r _
-stop
-"""
-
 _inputs: set[IO[bytes]] = set()
-
-
-class OldProgramError(RuntimeError):
-    """The program has no `--fixture`."""
 
 
 class Fixture:
@@ -64,8 +46,6 @@ class Fixture:
             return json.loads(line)
         self._errors.seek(0)
         output = (line + self._errors.read()).decode(errors="replace")
-        if "unexpected argument '--fixture'" in output:
-            raise OldProgramError(f"{failure}: the program is too old: upgrade it, or set LATITUDE_BIN")
         raise RuntimeError(f"{failure}:\n{output}")
 
 

@@ -38,7 +38,7 @@ class Link:
     def __init__(self, node: Greeted, shared: Shared, *, is_detour: bool) -> None:
         connection, hello, self._greeting_seconds = node
         self.connection = connection
-        self.node, self.region, self.feature_level = hello.node, hello.region, hello.feature_level
+        self.node, self.region = hello.node, hello.region
         self.is_detour = is_detour
         self.opened = now()
         self.failure: types.Error | None = None
@@ -84,7 +84,7 @@ class Link:
         is_alive, was_sent = now() - self.progress.heard_at < PATIENCE_SECONDS, attempt.frame > 0
         if is_alive and not was_sent:
             return queue_full()
-        if is_alive and self.progress.is_reported and self.progress.heard_at > attempt.sent_at:
+        if is_alive and self.progress.heard_at > attempt.sent_at:
             return self._late_reply()
         return self._no_reply(was_sent=was_sent)
 
@@ -185,7 +185,7 @@ class Link:
                 if progress.is_silent(attempt, at):
                     is_silent = True
                 elif progress.is_overdue(attempt, at):
-                    if progress.is_reported and attempt.waiter is not None:
+                    if attempt.waiter is not None:
                         stuck.append(tag)
                     else:
                         self.window.finish(pb.Reply(tag=tag, error=self._no_reply(was_sent=True)), at)

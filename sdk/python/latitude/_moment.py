@@ -3,9 +3,8 @@
 import threading
 from collections.abc import Awaitable, Callable
 
-from ._scan import not_enabled
 from ._wait import Waiter, Waiters
-from .errors import LatitudeError, invalid
+from .errors import invalid
 from .v1 import latitude_pb2 as pb
 
 # Sends reads in parallel: at a moment, or as ordinary ones for None.
@@ -57,12 +56,8 @@ class Moment:
         return False
 
     async def _read(self, send: Send, commands: list[pb.Command]) -> list[pb.Reply]:
-        try:
-            if not self.is_lost and all(map(self._accepts, replies := await send(commands, self.opaque))):
-                return replies
-        except LatitudeError as error:
-            if self.is_required or error.reason != "NOT_ENABLED":
-                raise
+        if not self.is_lost and all(map(self._accepts, replies := await send(commands, self.opaque))):
+            return replies
         if self.is_required:
             raise invalid("this run of the function is discarded, and another one follows: pass this error on")
         self.abandon()
@@ -70,9 +65,6 @@ class Moment:
 
     def _accepts(self, reply: pb.Reply) -> bool:
         """Takes the moment of a reply, and returns whether the function may see its result."""
-        # HAZARD: an older node ignores the moment, and returns current rows.
-        if not reply.HasField("moment"):
-            raise not_enabled("`read`")
         echo = reply.moment
         has_result = not echo.run_again
         # A transaction can still use an inexact result, because its commit checks it.

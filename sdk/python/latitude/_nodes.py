@@ -33,6 +33,8 @@ RETURN_SECONDS = 30.0
 _STAY_SECONDS = 0.1
 # How long calls wait for a detour to open, and the least time between searches that find none.
 _DETOUR_SECONDS = 1.0
+# The feature level of release 0.6.0.
+_FEATURE_LEVEL_MIN = 9
 
 _all: "weakref.WeakSet[Nodes]" = weakref.WeakSet()
 
@@ -265,10 +267,10 @@ class Nodes:
         return self._cluster is not None and hello.cluster_id not in (b"", self._cluster[0])
 
     def _objection(self, hello: pb.HelloReply) -> str | None:
+        if hello.feature_level < _FEATURE_LEVEL_MIN:
+            return f"it runs version {hello.version}, but this SDK needs nodes of 0.6.0 or later: upgrade it"
         if hello.not_serving or not hello.cluster_id:
             return hello.not_serving or "it belongs to no cluster yet: run `latitude init`"
-        if not hello.session_slots:
-            return f"its version {hello.version} is too old for this client: upgrade it"
         if self._is_foreign(hello):
             return "it belongs to another cluster than the node that this client has used before"
         if self._cluster is not None and hello.cluster_incarnation < self._cluster[1]:

@@ -15,11 +15,6 @@ class Progress:
         self._parts: list[bytes] = []
         self._first_part_at = self._last_part_at = 0.0
 
-    @property
-    def is_reported(self) -> bool:
-        """Nodes of version 0.2.0 send only replies."""
-        return self._frames_read > 0
-
     def receive(self, frame: pb.ReplyFrame, at: float) -> list[pb.Reply]:
         """Returns the replies that are complete with this frame."""
         self.heard_at, self._frames_read = at, frame.frames_read
@@ -41,8 +36,7 @@ class Progress:
     def is_overdue(self, attempt: Attempt, at: float) -> bool:
         """Whether the node has missed the attempt's timeout. A healthy node replies with an error before it."""
         # The node may have read the command one report after `uploaded_at`.
-        allowance = _REPORT_SECONDS * (2 if self.is_reported else 1)
-        return at - max(attempt.uploaded_at, self._last_part_at) > attempt.timeout + allowance
+        return at - max(attempt.uploaded_at, self._last_part_at) > attempt.timeout + 2 * _REPORT_SECONDS
 
     def is_in_slow_transfer(self, attempt: Attempt) -> bool:
         """Whether the command, or possibly its reply, has been crossing the link for a while."""

@@ -64,8 +64,6 @@ async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[
         request.snapshot, request.full_page = snapshot, is_first and not snapshot
         reply = await read(request)
         scan = scan.rest(reply.scan, len(reply.scan.rows))
-        if snapshot and not reply.scan.snapshot:
-            raise not_enabled("a snapshot")
         if snapshot and not scan.is_done:
             raise LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
         # A node cannot know that a last page had others before it.
@@ -92,8 +90,6 @@ async def marked(
         request.report_marks = needs_marks
         reply = await read(request)
         page, receipt = reply.scan, Receipt(reply.receipt)
-        if needs_marks and not page.marks:
-            raise not_enabled("a scan in a transaction")
         if buffered and any(row.HasField("typed") for row in page.rows):
             raise invalid("the transaction scans a key after writing it, which only registers allow")
         stored = [Entry(row.key, row, receipt) for row in page.rows if row.key not in deleted][: unread.limit]
@@ -126,7 +122,3 @@ def _check_size(rows: int, size: int) -> None:
     if rows > _ROWS_MAX or size > _BYTES_MAX:
         limits = f"the limits in a function are {_ROWS_MAX} and {_BYTES_MAX}"
         raise LatitudeError("BATCH_TOO_LARGE", f"the scan has read {rows} rows and {size} bytes, but {limits}")
-
-
-def not_enabled(feature: str) -> LatitudeError:
-    return LatitudeError("NOT_ENABLED", f"a node is too old for {feature}: upgrade the cluster")

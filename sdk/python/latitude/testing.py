@@ -53,14 +53,9 @@ class Cluster:
 @contextlib.contextmanager
 def node() -> Iterator[Node]:
     """Runs one node during a `with` block. Then it removes the store."""
-    with contextlib.ExitStack() as stack:
-        try:
-            command = _program(), "start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"
-            fixture = stack.enter_context(_fixture.run(*command))
-        except _fixture.OldProgramError:
-            fixture = stack.enter_context(_fixture.run("/bin/sh", "-c", _fixture.START_OLD_NODE, _program()))
+    command = _program(), "start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"
+    with _fixture.run(*command) as fixture, _registered(fixture.ready["address"]):
         started = Node(fixture.ready["address"])
-        stack.enter_context(_registered(started.address))
         with connect(started.url, timeout=_START_SECONDS) as db:
             db.get("ready")
         yield started

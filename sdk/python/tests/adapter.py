@@ -212,7 +212,7 @@ async def answer(line):
     try:
         result = plain(await perform(**request))
     except latitude.LatitudeError as error:
-        result = plain(error)
+        result = plain(error) | ({"message": error.message} if request["op"] == "connect" else {})
     except TypeError as error:
         result = {"error": "ARGUMENT_INVALID", "unknown": False, "message": str(error)}
     except Exception as error:

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import re
-import shlex
 import signal
 import socket
 import subprocess
@@ -80,16 +79,9 @@ def test_only_a_running_fixture_needs_no_credentials() -> None:
         latitude.connect(node.url)
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_killed_test_leaves_no_node_and_no_files(tmp_path: Path, is_old: bool) -> None:
+def test_a_killed_test_leaves_no_node_and_no_files(tmp_path: Path) -> None:
     (files := tmp_path / "files").mkdir()
     variables = {**os.environ, "TMPDIR": str(files)}
-    if is_old:
-        program = tmp_path / "latitude"
-        rejection = """[ "$2" = --fixture ] && echo "error: unexpected argument '$2' found" >&2 && exit 2"""
-        program.write_text(f'#!/bin/sh\n{rejection}\nexec {shlex.quote(os.environ["LATITUDE_BIN"])} "$@"')
-        program.chmod(0o700)
-        variables["LATITUDE_BIN"] = str(program)
     command, pipe = [sys.executable, "-c", KILLED_TEST], subprocess.PIPE
     with subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, text=True, start_new_session=True) as test:
         assert test.stdout

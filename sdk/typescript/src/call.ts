@@ -32,10 +32,6 @@ const DEADLINE_GRACE_MS = 50;
 const BLOCKED_MS_MAX = 30_000;
 // The least time for merging the token of a detour. It suffices to replace a silent node.
 const MERGE_TIMEOUT_MS = 3000;
-// These operations need nodes of this feature level.
-const [EDITS, EDIT_FEATURE_LEVEL] = [["touch", "persist", "edit", "getPart", "commit"], 6];
-// The same for a condition on a span.
-const SPAN_FEATURE_LEVEL = 7;
 const OF_THE_SESSION = ["REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE"];
 export const OF_THE_TOKEN = ["TOKEN_FOREIGN", "TOKEN_INVALID"];
 const READS = ["get", "getMany", "getPart", "scan", "query", "join"];
@@ -105,16 +101,11 @@ export class Context {
   }
 }
 
-/** The feature level that a node needs for a command, or 0 for any node. */
-function featureLevel({ operation }: Command): number {
-  const conditions = operation?.case === "commit" ? operation.value.conditions : undefined;
-  if (conditions?.some(({ condition }) => condition?.expected?.case === "span")) return SPAN_FEATURE_LEVEL;
-  const hasEdit = operation?.case === "transact" && operation.value.writes?.some((write) => write.operation?.case === "edit");
-  return hasEdit || EDITS.includes(operation?.case ?? "") ? EDIT_FEATURE_LEVEL : 0;
-}
-
 function mayTakeLong({ operation, level, moment }: Command): boolean {
   if (moment) return true;
+  if (operation?.case === "commit") {
+    return Boolean(operation.value.conditions?.some(({ condition }) => condition?.expected?.case === "span"));
+  }
   const scan = operation?.case === "query" ? operation.value.scan : operation?.case === "scan" && operation.value;
   return Boolean(scan && (scan.snapshot || (scan.fullPage && (!level || level === Level.STRICT))));
 }
@@ -131,7 +122,6 @@ class Call {
   readonly #joinsTokens: boolean;
   readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
-  readonly #featureLevel: number;
   readonly #mayTakeLong: boolean;
   #route: Route;
   /** Whether the last attempt has used the detour. */
@@ -166,8 +156,7 @@ class Call {
     this.#backoff = new Backoff(context.nodes.budget, deadline, signal);
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
-    this.#featureLevel = featureLevel(command);
-    this.#mayTakeLong = this.#featureLevel === SPAN_FEATURE_LEVEL || mayTakeLong(command);
+    this.#mayTakeLong = mayTakeLong(command);
     this.#route = new Route(context, command);
     this.#level = level;
     // A write needs a new id at a weaker level, so the client falls back, and not the node.
@@ -267,9 +256,6 @@ class Call {
     if (home instanceof Failure) return home;
     const link = this.#route.wantsDetour ? await this.#route.connect(home, deadline, signal) : home;
     if (this.#isAway !== link.isDetour) [this.#isAway, this.#began] = [link.isDetour, now()];
-    if (link.featureLevel < this.#featureLevel) {
-      throw new LatitudeError("NOT_ENABLED", `${link.connection.address} is too old for this operation: upgrade all nodes`);
-    }
     if (this.#isWrite && !this.#id) {
       while (session.epoch !== nodes.ids.epoch()) await context.join([], deadline, signal);
       this.#id = nodes.ids.begin();
@@ -277,7 +263,7 @@ class Call {
     if (signal?.aborted) throw cancelled(signal);
     const started = now();
     this.#patienceMs = Math.max(this.#patienceMs, link.patienceMs);
-    const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMsAt(link), deadline - started)), 1);
+    const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMs(), deadline - started)), 1);
     this.#token = session.token;
     this.#generation = session.generation;
     const attempt = { body: this.#body, id: this.#id, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
@@ -309,10 +295,9 @@ class Call {
   }
 
   /** The time that the node gets. A slow node gets more, so that it does not drop work that would come again. */
-  #timeoutMsAt(link: Link): number {
+  #timeoutMs(): number {
     const { url, window } = this.context.nodes;
-    // Without progress frames, only its timeouts show that a slow node is alive.
-    if (this.#isUrgent || this.#acceptsWeaker || !link.progress.framesRead) return this.#patienceMs;
+    if (this.#isUrgent || this.#acceptsWeaker) return this.#patienceMs;
     if (url.seeds.length === 1) return Math.max(this.#patienceMs, SOLE_TIMEOUT_MS);
     const allowanceMs = Math.max(window.allowanceMs, this.#mayTakeLong ? SNAPSHOT_TIMEOUT_MS : 0);
     return Math.max(this.#patienceMs, Math.min(allowanceMs, (this.deadline - now()) / 2));

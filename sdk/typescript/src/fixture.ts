@@ -13,23 +13,6 @@ const REPLY_MS = 120_000;
 const ERROR_LENGTH_MAX = 1 << 16;
 const FAKE_TICK_MS = 2;
 
-/** Does the work of `start --fixture` for the program of 0.4.0, which is `$0`. */
-export const START_OLD_NODE = `
-home=$(mktemp -d "\${TMPDIR:-/tmp}/latitude-XXXXXX") || exit
-stop() { trap '' TERM PIPE; kill -9 $! 2>/dev/null; wait; rm -rf "$home"; exit; }
-trap stop TERM PIPE
-"$0" start --listen=127.0.0.1:0 --log-format=json --free-space-floor=0 --store "$home/store" >"$home/log" 2>&1 &
-until grep -s '"message":"listening"' "$home/log"; do
-  { kill -0 $! && kill -0 $PPID; } 2>/dev/null || { cat "$home/log" >&2; stop; }
-  sleep 0.02
-done
-read -r _
-stop
-`;
-
-/** The program has no `--fixture`. */
-export class OldProgramError extends Error {}
-
 export class Fixture {
   readonly #child: ChildProcessWithoutNullStreams;
   readonly #lines: AsyncIterator<string, undefined>;
@@ -84,9 +67,6 @@ export class Fixture {
       return JSON.parse(line) as T;
     } catch {
       await this.stop();
-    }
-    if (this.#errors.includes("unexpected argument '--fixture'")) {
-      throw new OldProgramError(`${failure}: the program is too old: upgrade it, or set LATITUDE_BIN`);
     }
     throw new Error(`${failure}:\n${line}${this.#errors}`);
   }

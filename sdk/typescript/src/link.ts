@@ -47,7 +47,6 @@ export class Link {
   readonly opened = now();
   readonly region: string;
   readonly node: number;
-  readonly featureLevel: number;
   readonly progress = new Progress();
   hasFailed = false;
   readonly #parts = new Parts((bytes) => fromBinary(pb.ReplyFrameSchema, bytes));
@@ -77,7 +76,6 @@ export class Link {
   ) {
     this.region = hello.region;
     this.node = hello.node;
-    this.featureLevel = hello.featureLevel;
     this.#ids = ids;
     const length = isDetour ? 0 : Math.min(hello.sessionSlots, SLOTS_MAX);
     this.#freeSlots = Array.from({ length }, (_, index) => length - index);

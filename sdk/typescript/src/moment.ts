@@ -1,9 +1,8 @@
 /** Keeps the reads of one run of a function at one moment. `MomentReply` in `latitude.proto` has the protocol. */
 
 import { EMPTY } from "./data.js";
-import { invalid, LatitudeError } from "./errors.js";
+import { invalid } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
-import { notEnabled } from "./scan.js";
 
 /** Sends a read at a moment, or else as an ordinary one. */
 export type Send = (moment?: Uint8Array) => Promise<pb.Reply>;
@@ -37,21 +36,15 @@ export class Moment {
   }
 
   async #read(send: Send): Promise<pb.Reply> {
-    try {
-      const reply = !this.isLost && (await send(this.opaque));
-      if (reply && this.#accepts(reply)) return reply;
-    } catch (error) {
-      if (this.isRequired || !(error instanceof LatitudeError && error.reason === "NOT_ENABLED")) throw error;
-    }
+    const reply = !this.isLost && (await send(this.opaque));
+    if (reply && this.#accepts(reply.moment!)) return reply;
     if (this.isRequired) throw invalid("this run of the function is discarded, and another one follows: pass this error on");
     this.abandon();
     return send();
   }
 
   /** Takes the moment of a reply, and returns whether the function may see its result. */
-  #accepts({ moment: echo }: pb.Reply): boolean {
-    // HAZARD: an older node ignores the moment, and returns current rows.
-    if (!echo) throw notEnabled("`read`");
+  #accepts(echo: pb.MomentReply): boolean {
     if (!this.isLost) [this.opaque, this.isLost] = [echo.moment, echo.runAgain || !(this.isRequired || echo.exact)];
     return !(echo.runAgain || (this.isRequired && this.isLost));
   }

@@ -24,6 +24,8 @@ const HELLO_MS = 5000;
 const CHOICE_MS = 500;
 // How long a greeting continues after the choice, if the region of its address is unknown.
 const LEARN_MS = 2000;
+// The feature level of release 0.6.0.
+const FEATURE_LEVEL_MIN = 9;
 const FOREIGN = "it belongs to another cluster than the node that this client has used before";
 
 interface Candidate {
@@ -227,9 +229,11 @@ export class Nodes {
 
   #objection(hello: pb.HelloReply): string | undefined {
     const known = this.#cluster ?? hello;
+    if (hello.featureLevel < FEATURE_LEVEL_MIN) {
+      return `it runs version ${hello.version}, but this SDK needs nodes of 0.6.0 or later: upgrade it`;
+    }
     if (hello.notServing) return hello.notServing;
     if (!hello.clusterId.length) return "it belongs to no cluster yet: run `latitude init`";
-    if (!hello.sessionSlots) return `its version ${hello.version} is too old for this client: upgrade it`;
     if (Buffer.compare(hello.clusterId, known.clusterId)) return FOREIGN;
     return hello.clusterIncarnation < known.clusterIncarnation ? "it has missed a recovery of the cluster" : undefined;
   }

@@ -13,7 +13,7 @@ export const CHECK_MS = 750;
 
 /** What the frames of a node show about a link. */
 export class Progress {
-  /** The command frames that the node has read. It stays 0 if the node does not report progress. */
+  /** The command frames that the node has read. It is 0 until the first report. */
   framesRead = 0;
   /** When the last frame arrived. */
   heard = -Infinity;

@@ -58,7 +58,6 @@ export async function* pages(read: ReadPage, scan: Scan, snapshot = false): Asyn
     const reply = await read(create(pb.ScanSchema, { ...scan, limit, snapshot, fullPage: isFirst && !snapshot }));
     const result = resultOf(reply, "scan");
     scan = rest(scan, result, result.rows.length);
-    if (snapshot && !result.snapshot) throw notEnabled("a snapshot");
     if (snapshot && !isDone(scan)) {
       throw new LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys");
     }
@@ -95,7 +94,6 @@ export async function marked(
     const limit = Math.min(unread.limit + deleted.size, PAGE_ROWS);
     reply = await read(create(pb.ScanSchema, { ...unread, limit, reportMarks }));
     const page = resultOf(reply, "scan");
-    if (reportMarks && !page.marks.length) throw notEnabled("a scan in a transaction");
     if (written.size && page.rows.some((row) => row.typed)) {
       throw invalid("the transaction scans a key after writing it, which only registers allow");
     }
@@ -135,8 +133,4 @@ function checkSize(rows: number, bytes: number): void {
   if (rows <= ROWS_MAX && bytes <= BYTES_MAX) return;
   const limits = `the limits in a function are ${ROWS_MAX} and ${BYTES_MAX}`;
   throw new LatitudeError("BATCH_TOO_LARGE", `the scan has read ${rows} rows and ${bytes} bytes, but ${limits}`);
-}
-
-export function notEnabled(feature: string): LatitudeError {
-  return new LatitudeError("NOT_ENABLED", `a node is too old for ${feature}: upgrade the cluster`);
 }

@@ -2,7 +2,7 @@
 
 import { connect } from "./client.js";
 import { invalid } from "./errors.js";
-import { Fixture, OldProgramError, START_OLD_NODE } from "./fixture.js";
+import { Fixture } from "./fixture.js";
 
 const START_MS = 60_000;
 
@@ -33,15 +33,7 @@ const program = () => process.env.LATITUDE_BIN || "latitude";
 
 /** Starts one node, and waits until it serves requests. */
 export async function node(): Promise<Node> {
-  try {
-    return await serving(new Fixture(program(), ["start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"]));
-  } catch (error) {
-    if (!(error instanceof OldProgramError)) throw error;
-    return serving(new Fixture("/bin/sh", ["-c", START_OLD_NODE, program()]));
-  }
-}
-
-async function serving(fixture: Fixture): Promise<Node> {
+  const fixture = new Fixture(program(), ["start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"]);
   const { address } = await fixture.ready<{ address: string }>();
   fixture.register([address]);
   const url = `latitude://${address}`;

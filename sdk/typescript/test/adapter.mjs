@@ -179,8 +179,9 @@ async function perform({ op, args = [], session = null, name, keyspace, handle =
 
 for await (const line of createInterface({ input: process.stdin })) {
   const { id, ...request } = parse(line);
+  const failure = (error) => ({ ...plain(error), ...(request.op === "connect" && { message: error.message }) });
   perform(request)
-    .then((result) => (["get_json", "transaction", "read"].includes(request.op) ? result : plain(result)), plain)
+    .then((result) => (["get_json", "transaction", "read"].includes(request.op) ? result : plain(result)), failure)
     .then((result) => process.stdout.write(`${stringify({ id, result })}\n`));
 }
 sessions.get(null)?.close();

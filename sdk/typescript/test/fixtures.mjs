@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
@@ -20,9 +20,7 @@ const [limit, causal] = [{ timeout: 240_000 }, { level: "causal" }];
 const open = (url) => connect(url, { timeoutMs: 60_000 });
 
 const directory = mkdtempSync(join(tmpdir(), "fixtures-"));
-const [program, oldProgram] = [process.env.LATITUDE_BIN, join(directory, "old")];
-const rejection = `[ "$2" = --fixture ] && echo "error: unexpected argument '$2' found" >&2 && exit 2`;
-writeFileSync(oldProgram, `#!/bin/sh\n${rejection}\nexec '${program}' "$@"`, { mode: 0o700 });
+const program = process.env.LATITUDE_BIN;
 after(() => rmSync(directory, { recursive: true }));
 
 test("a node works with fake timers, and needs no credentials only while it runs", limit, async () => {
@@ -47,19 +45,17 @@ test("a node works with fake timers, and needs no credentials only while it runs
   await assert.rejects(open(node.url), /example/);
 });
 
-test("a killed test leaves no files, also with an old program", limit, async ({ signal }) => {
-  for (const LATITUDE_BIN of [program, oldProgram]) {
-    const env = { ...process.env, LATITUDE_BIN, TMPDIR: mkdtempSync(join(directory, "files-")) };
-    const script = `import("latitude/testing").then(({ node }) => node()).then(() => process.kill(-process.pid, 9))`;
-    const options = { env, cwd: new URL(".", import.meta.url), detached: true, stdio: "inherit" };
-    assert.deepEqual(await once(spawn(process.execPath, ["-e", script], options), "exit"), [null, "SIGKILL"]);
-    while (readdirSync(env.TMPDIR).length) await setTimeout(20, undefined, { signal });
-  }
+test("a killed test leaves no files", limit, async ({ signal }) => {
+  const env = { ...process.env, TMPDIR: mkdtempSync(join(directory, "files-")) };
+  const script = `import("latitude/testing").then(({ node }) => node()).then(() => process.kill(-process.pid, 9))`;
+  const options = { env, cwd: new URL(".", import.meta.url), detached: true, stdio: "inherit" };
+  assert.deepEqual(await once(spawn(process.execPath, ["-e", script], options), "exit"), [null, "SIGKILL"]);
+  while (readdirSync(env.TMPDIR).length) await setTimeout(20, undefined, { signal });
 });
 
 test("a failed start gives its reason", limit, async (context) => {
   context.after(() => (process.env.LATITUDE_BIN = program));
-  for (const [path, words] of [[oldProgram, /too old/], [join(directory, "none"), /ENOENT/], ["false", /not start/]]) {
+  for (const [path, words] of [[join(directory, "none"), /ENOENT/], ["false", /not start/]]) {
     process.env.LATITUDE_BIN = path;
     await assert.rejects(testing.cluster(), words);
   }

@@ -42,7 +42,13 @@ impl Rust {
     }
 
     pub(super) async fn answer(self, call: Value) -> Value {
-        Box::pin(self.perform(&call)).await.unwrap_or_else(failure)
+        Box::pin(self.perform(&call)).await.unwrap_or_else(|error| {
+            let (message, mut result) = (error.to_string(), failure(error));
+            if call["op"] == "connect" {
+                result["message"] = message.into();
+            }
+            result
+        })
     }
 
     fn named(&self) -> std::sync::MutexGuard<'_, Named> {

@@ -89,15 +89,7 @@ fn version() -> v1::Version {
     v1::Version { time: CLOCK, writer: Some(v1::version::Writer::Node(1)), sequence: 0 }
 }
 
-/// Whether a scripted node supports `report_progress`. Nodes of version 0.2.0 ignore it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    Ignored,
-    Reported,
-}
-
 struct Node {
-    progress: Progress,
     place: v1::NodeLocation,
     region: &'static str,
     all: Vec<v1::NodeLocation>,
@@ -123,7 +115,7 @@ impl Latitude for Node {
             region: self.region.into(),
             clock: CLOCK,
             session_slots: 1023,
-            feature_level: 6,
+            feature_level: if self.region == "old" { 8 } else { 9 },
             node: self.place.node,
             ..Default::default()
         }))
@@ -136,17 +128,16 @@ impl Latitude for Node {
         let connection = [request.local_addr(), request.remote_addr()];
         let (mut incoming, (replies, mut scripted)) = (request.into_inner(), unbounded_channel());
         let (outgoing, mut ready) = unbounded_channel();
-        let (region, progress, sent) = (self.region, self.progress, self.sent.clone());
+        let (region, sent) = (self.region, self.sent.clone());
         let is_paused = Arc::new(AtomicBool::new(false));
         tokio::spawn(async move {
-            // The count stays 0 unless the node reports progress.
+            // The count stays 0 until the client requests progress reports.
             let (mut frames_read, mut reports) = (0_u64, interval(Duration::from_millis(100)));
             loop {
                 let reply: Result<v1::ReplyFrame, Status> = tokio::select! {
                     frame = incoming.message() => {
                         let Ok(Some(frame)) = frame else { return };
-                        let starts = frame.report_progress && progress == Progress::Reported;
-                        frames_read += u64::from(starts || frames_read > 0);
+                        frames_read += u64::from(frame.report_progress || frames_read > 0);
                         for command in frame.commands {
                             let (replies, is_paused) = (replies.clone(), is_paused.clone());
                             drop(sent.send(Sent { region, connection, command, replies, is_paused }));
@@ -210,16 +201,21 @@ struct Scene {
 
 impl Scene {
     async fn start(sdk: Sdk, fault: Option<&str>) -> Result<Self> {
-        Self::with_nodes(sdk, fault, &REGIONS, Progress::Ignored).await
+        Self::with_nodes(sdk, fault, &REGIONS).await
     }
 
-    /// Starts a node in each region. The last one is the leader.
-    async fn with_nodes(
-        sdk: Sdk,
-        fault: Option<&str>,
-        regions: &[&'static str],
-        progress: Progress,
-    ) -> Result<Self> {
+    async fn with_nodes(sdk: Sdk, fault: Option<&str>, regions: &[&'static str]) -> Result<Self> {
+        let mut scene = Self::unconnected(sdk, fault, regions).await?;
+        let connected = scene.adapter.call(json!({"op": "connect", "timeout": 60}));
+        if sdk != Sdk::Rust {
+            scene.next().await?.succeed("");
+        }
+        ensure!(connected.await?.is_null());
+        Ok(scene)
+    }
+
+    /// Starts a node in each region. The last one is the leader. A node in the region `old` greets like 0.5.0.
+    async fn unconnected(sdk: Sdk, fault: Option<&str>, regions: &[&'static str]) -> Result<Self> {
         let ((sender, sent), mut nodes) = (unbounded_channel(), JoinSet::new());
         let remote_delay = watch::Sender::new(Duration::from_millis(100));
         let (mut listeners, mut addresses, mut all) = (Vec::new(), Vec::new(), Vec::new());
@@ -237,7 +233,6 @@ impl Scene {
         }
         for ((incoming, &region), place) in listeners.into_iter().zip(regions).zip(all.clone()) {
             let node = LatitudeServer::new(Node {
-                progress,
                 place,
                 region,
                 all: all.clone(),
@@ -247,13 +242,7 @@ impl Scene {
             nodes.spawn(Server::builder().add_service(node).serve_with_incoming(incoming));
         }
         let adapter = sdk.start(&format!("{}?region=near", url(&addresses)), fault).await?;
-        let connected = adapter.call(json!({"op": "connect", "timeout": 60}));
-        let mut scene = Self { sdk, adapter, sent, remote_delay, _nodes: nodes };
-        if sdk != Sdk::Rust {
-            scene.next().await?.succeed("");
-        }
-        ensure!(connected.await?.is_null());
-        Ok(scene)
+        Ok(Self { sdk, adapter, sent, remote_delay, _nodes: nodes })
     }
 
     async fn next(&mut self) -> Result<Sent> {
@@ -283,8 +272,8 @@ async fn a_write_keeps_its_id_at_every_node(mut scene: Scene) -> Result<()> {
         ensure!(last.write()? == first.write()?, "a retry has a new id");
         match failure {
             "broken" => drop(last.replies.send(Err(Status::unavailable("broken")))),
-            "stopping" => last.fail(Code::Unavailable, "SHUTTING_DOWN", v1::Outcome::NotApplied),
-            _ => {}
+            "silent" => last.is_paused.store(true, Ordering::Relaxed),
+            _ => last.fail(Code::Unavailable, "SHUTTING_DOWN", v1::Outcome::NotApplied),
         }
         let mut next = scene.next().await?;
         // A client that has just come may ask a node again.

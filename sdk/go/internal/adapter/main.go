@@ -48,7 +48,11 @@ func (a *adapter) answer(r request) (result any) {
 	}()
 	result, err := a.perform(r)
 	if err != nil {
-		return plain(err)
+		failure := plain(err).(object)
+		if r["op"] == "connect" {
+			failure["message"] = err.Error()
+		}
+		return failure
 	}
 	return plain(result)
 }

@@ -8,7 +8,7 @@ use latitude_rpc::pb::v1::command::Operation;
 use serde_json::json;
 use tonic::Code;
 
-use super::{CLOCK, Progress, Scene, Sdk, Sent, version};
+use super::{CLOCK, Scene, Sdk, Sent, version};
 
 const PAGE: usize = 256;
 const KEYS: usize = 3 * PAGE;
@@ -29,7 +29,7 @@ async fn a_page_costs_one_round_trip_and_no_failure_is_lost() -> Result<()> {
 }
 
 async fn check(sdk: Sdk) -> Result<()> {
-    let mut scene = Scene::with_nodes(sdk, None, &["near"], Progress::Reported).await?;
+    let mut scene = Scene::with_nodes(sdk, None, &["near"]).await?;
     let unfinished = json!({"error": "PERMISSION_DENIED", "unknown": true});
     for (rounds, refused, expected) in [
         (5, "", json!(KEYS)),

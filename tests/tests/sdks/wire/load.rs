@@ -11,12 +11,12 @@ use serde_json::json;
 use tokio::time::{Duration, Instant, sleep, timeout};
 use tonic::Code;
 
-use super::{CLOCK, Operation, Progress, REGIONS, Scene, Sdk, has};
+use super::{CLOCK, Operation, REGIONS, Scene, Sdk, has};
 use crate::sdks::{all_passed, install, install_all};
 
 pub(super) const ONE_NODE: [&str; 1] = ["near"];
 
-/// Runs a check for all SDKs at the same time, against nodes that report progress.
+/// Runs a check for all SDKs at the same time.
 pub(super) async fn side_by_side(
     regions: &[&'static str],
     check: impl AsyncFn(Scene) -> Result<()>,
@@ -24,7 +24,7 @@ pub(super) async fn side_by_side(
     install_all().await?;
     // A node that gets no CPU is silent, and clients rightly send their commands again.
     let _turn = turn().await;
-    let start = |sdk| Scene::with_nodes(sdk, None, regions, Progress::Reported);
+    let start = |sdk| Scene::with_nodes(sdk, None, regions);
     let mut checks = Vec::new();
     for scene in try_join_all(Sdk::ALL.map(start)).await? {
         checks.push(check(scene));

@@ -16,8 +16,8 @@ enum Echo {
     Exact,
     Inexact,
     RunAgain,
-    Ignored,
-    Refused,
+    /// The reply to an ordinary read.
+    Absent,
 }
 
 impl Scene {
@@ -41,9 +41,6 @@ impl Scene {
 impl Sent {
     /// Answers a GetMany with absent keys, and a scan with the one row `k`.
     fn echo(&self, echo: Echo, moment: &'static str) {
-        if echo == Echo::Refused {
-            return self.fail(Code::FailedPrecondition, "NOT_ENABLED", v1::Outcome::NotApplied);
-        }
         let result = match &self.command.operation {
             Some(Operation::GetMany(many)) => v1::reply::Result::GetMany(v1::GetManyResult {
                 results: vec![v1::GetResult::default(); many.keys.len()],
@@ -60,7 +57,7 @@ impl Sent {
             }),
         };
         let (run_again, exact) = (echo == Echo::RunAgain, echo == Echo::Exact);
-        let moment = (echo != Echo::Ignored).then(|| v1::MomentReply {
+        let moment = (echo != Echo::Absent).then(|| v1::MomentReply {
             moment: moment.into(),
             run_again,
             exact,
@@ -104,7 +101,7 @@ async fn keys_are_fetched_in_parallel_once_the_moment_is_known(scene: &mut Scene
     for sent in
         [scene.next_read(None).await?, scene.next_read(None).await?, scene.next_read(None).await?]
     {
-        sent.echo(Echo::Ignored, "");
+        sent.echo(Echo::Absent, "");
     }
     scene.next_commit(0).await?.decide(None);
     returns(call, 1, json!([257])).await
@@ -121,21 +118,15 @@ async fn a_run_is_discarded_although_it_catches_the_error(scene: &mut Scene) -> 
     returns(call, 2, json!([null])).await
 }
 
-async fn an_older_node_cannot_serve_a_read(scene: &mut Scene) -> Result<()> {
-    let call = scene.adapter.call(json!({"op": "read", "args": [["get", "rows", "a"]]}));
-    scene.next_read(Some("")).await?.echo(Echo::Ignored, "");
-    returns(call, 1, json!({"error": "NOT_ENABLED", "unknown": false})).await
-}
-
 async fn only_an_exact_run_without_writes_skips_the_check(scene: &mut Scene) -> Result<()> {
-    let echoes = [Echo::Exact, Echo::Inexact, Echo::RunAgain, Echo::Ignored, Echo::Refused];
+    let echoes = [Echo::Exact, Echo::Inexact, Echo::RunAgain];
     for (echo, writes) in echoes.map(|echo| (echo, 0)).into_iter().chain([(Echo::Exact, 1)]) {
         let steps = [json!(["get", "rows", "a"]), json!(["put_later", "rows", "a", "v"])];
         let call = scene.adapter.call(json!({"op": "transaction", "args": &steps[..=writes]}));
         scene.next_commit(0).await?.decide(Some(Failed::FailedCondition(0)));
         scene.next_read(Some("")).await?.echo(echo, "a");
-        if !matches!(echo, Echo::Exact | Echo::Inexact) {
-            scene.next_read(None).await?.echo(Echo::Ignored, "");
+        if echo == Echo::RunAgain {
+            scene.next_read(None).await?.echo(Echo::Absent, "");
         }
         if (echo, writes) != (Echo::Exact, 0) {
             scene.next_commit(writes).await?.decide(None);
@@ -162,7 +153,7 @@ async fn buffered_puts_do_not_enlarge_a_scan(scene: &mut Scene) -> Result<()> {
         "{:?}",
         sent.command
     );
-    sent.echo(Echo::Refused, "");
+    sent.fail(Code::PermissionDenied, "PERMISSION_DENIED", v1::Outcome::NotApplied);
     call.await.map(drop)
 }
 
@@ -172,7 +163,6 @@ async fn a_function_reads_at_one_moment_or_is_checked() -> Result<()> {
     in_every_sdk(async |mut scene| {
         Box::pin(keys_are_fetched_in_parallel_once_the_moment_is_known(&mut scene)).await?;
         a_run_is_discarded_although_it_catches_the_error(&mut scene).await?;
-        an_older_node_cannot_serve_a_read(&mut scene).await?;
         only_an_exact_run_without_writes_skips_the_check(&mut scene).await?;
         a_scanned_value_is_not_read_again(&mut scene).await?;
         buffered_puts_do_not_enlarge_a_scan(&mut scene).await

@@ -1,8 +1,9 @@
-//! A client that has lost its node waits only for addresses that may lead to a better one.
+//! How a client chooses its node among its addresses.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -51,6 +52,22 @@ async fn a_client_waits_for_no_address_that_it_knows_to_be_distant() -> Result<(
             sleep(3 * REMOTE_DELAY).await;
         }
         bail!("the client always waits for the remote node")
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_refuses_a_node_of_an_older_release() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    side_by_side(&["old", "far"], async |mut scene| {
+        let ([from, to], _) = scene.break_stream().await?;
+        ensure!([from, to] == ["far"; 2], "the client moves from {from} to {to}");
+
+        let alone = Scene::unconnected(scene.sdk, None, &["old"]).await?;
+        let failure = alone.adapter.call(json!({"op": "connect", "timeout": 3})).await?;
+        let message = failure["message"].as_str().unwrap_or_default();
+        ensure!(message.contains("127.0.0.1:") && message.contains("0.6.0 or later"), "{failure}");
+        Ok(())
     })
     .await
 }

@@ -94,34 +94,6 @@ async fn an_unknown_outcome_ends_the_transaction(scene: &mut Scene) -> Result<()
     Ok(())
 }
 
-/// The scripted nodes have feature level 6. With marks, a newer node seems to have served the scan.
-async fn an_older_node_leaves_no_scan_unprotected(scene: &mut Scene) -> Result<()> {
-    let booking = json!({"op": "transaction", "args": [["scan", "rooms", "", {}], ["put", "rooms", "k", "v"]]});
-    let mark = v1::SpanMark { mark: CLOCK, keyspace_id: 1, ..Default::default() };
-    for (call, marks) in [
-        (json!({"op": "scan", "args": [""], "level": "strict", "snapshot": true}), vec![]),
-        (json!({"op": "count", "args": [""], "level": "strict", "snapshot": true}), vec![]),
-        (booking.clone(), vec![]),
-        (booking, vec![mark]),
-    ] {
-        let page = v1::ScanResult { marks, ..Default::default() };
-        let mut call = Box::pin(scene.adapter.call(call));
-        let result = loop {
-            let sent = tokio::select! {
-                result = &mut call => break result?,
-                sent = scene.next() => sent?,
-            };
-            match sent.command.operation {
-                Some(Operation::Join(_)) => sent.succeed(""),
-                Some(Operation::Commit(_)) => bail!("an older node receives the commit"),
-                _ => sent.reply(CLOCK, "", v1::reply::Result::Scan(page.clone())),
-            }
-        };
-        ensure!(result.get("result").unwrap_or(&result)["error"] == "NOT_ENABLED", "{result}");
-    }
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_is_applied_at_most_once() -> Result<()> {
     latitude_tests::needs!(SDKS);
@@ -129,7 +101,6 @@ async fn a_transaction_is_applied_at_most_once() -> Result<()> {
         only_an_abort_gives_a_new_id(&mut scene).await?;
         a_failed_bound_counts_only_if_the_reads_hold(&mut scene).await?;
         a_function_without_writes_has_a_known_outcome(&mut scene).await?;
-        an_older_node_leaves_no_scan_unprotected(&mut scene).await?;
         an_unknown_outcome_ends_the_transaction(&mut scene).await
     })
     .await
