@@ -29,6 +29,8 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 	c.patience = max(c.patience, l.seen().patience())
 	c.timeout = c.timeoutAt(sent)
 	c.command.TimeoutMs = uint32(max(min(c.timeout, left).Milliseconds(), 1))
+	isAboveClock := c.overtaken != nil && c.overtaken.node == l.node
+	c.command.IdReplaceable = c.isWrite && !usesLog(c.command.Level) && !c.isUnknown && !isAboveClock
 	c.trace.onAttempt(l)
 	a, failure := l.send(c.command, c.session)
 	if failure != nil {

@@ -42,6 +42,8 @@ type call struct {
 	expiredBirths int
 	// How often a node has rejected the birth as ahead of its clock.
 	futureBirths int
+	// The last link whose node has answered ID_BEHIND. The birth is above that node's clock.
+	overtaken *link
 	// Whether the next attempt prefers the detour, and whether the last one has used it.
 	wantsDetour, isAway bool
 	// Whether the home node has failed to serve this call.
@@ -244,6 +246,12 @@ func (c *call) repairsID(l *link, failure *pb.Error) bool {
 		// The birth may come from this node's clock.
 		if !c.isUnknown {
 			c.endID()
+		}
+	case "ID_BEHIND":
+		if c.command.IdReplaceable && !c.isUnknown {
+			c.overtaken = l
+			c.endID()
+			return true
 		}
 	case "ID_EXPIRED":
 		c.expiredBirths++

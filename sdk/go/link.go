@@ -305,8 +305,10 @@ func (l *link) receive(frame *pb.ReplyFrame, large *parts) error {
 	l.observe(frame, time.Now())
 	for i, reply := range replies {
 		attempts[i] = l.finish(reply.Tag, reply.Token)
-		// An error shows the session nothing, and may come from a node whose clock is wrong.
-		if reply.GetError() == nil {
+		// Any other error shows the session nothing, and may come from a node whose clock is wrong.
+		if reply.GetError().GetReason() == "ID_BEHIND" {
+			clock = max(clock, reply.Clock)
+		} else if reply.GetError() == nil {
 			clock, l.served = max(clock, reply.Clock), l.heard
 			if attempts[i] != nil {
 				l.roundTrip = min(l.roundTrip, l.heard.Sub(attempts[i].sent))

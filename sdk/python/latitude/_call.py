@@ -112,6 +112,9 @@ class Call:
         self._is_unknown = False
         self._expired_births = 0
         self._future_births = 0
+        # The node of the last attempt, and the last one that has answered ID_BEHIND. The birth is above its clock.
+        self._node = 0
+        self._overtaken_node: int | None = None
         # Whether the next attempt takes the detour. None: not decided yet.
         self._is_away: bool | None = None
         self._failure_at_home: types.Error | None = None
@@ -151,8 +154,12 @@ class Call:
             if not link.is_detour:
                 self._return_home("UNREACHABLE")
         self._patience = max(self._patience, link.patience)
-        waiter, prepare = context.waiters(), self._take_id if self._is_write else None
-        attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link), prepare)
+        waiter: Waiter[pb.Reply] = context.waiters()
+        attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link))
+        if self._is_write:
+            attempt.prepare, attempt.drop_id, self._node = self._take_id, self._drop_id, link.node
+            may_be_local = command.level not in _detour.LOG_LEVELS
+            command.id_replaceable = may_be_local and not self._is_unknown and link.node != self._overtaken_node
         if self._trace:
             self._trace.on_attempt(link)
         if link.send(attempt, is_urgent=context.is_urgent):
@@ -213,6 +220,13 @@ class Call:
                 return False
             self._ids.begin(self._command.id)
         return True
+
+    def _drop_id(self, clock: int) -> None:
+        """Runs under the client's lock after ID_BEHIND. The next id is younger than all writes of that node."""
+        self._ids.observe(clock)
+        self._ids.end(self._command.id.sequence)
+        self._command.ClearField("id")
+        self._command.id_replaceable, self._overtaken_node = False, self._node
 
     def _timeout(self, link: Link) -> float:
         """How long the node may work on an attempt. Ending it early helps only if there is another choice."""

@@ -42,6 +42,8 @@ class Attempt:
     timeout: float
     # Completes the command as it leaves the queue. If it returns False, the caller must try again.
     prepare: Callable[[], bool] | None = None
+    # Prepares the command for another id, whose birth must be above this clock.
+    drop_id: Callable[[int], None] | None = None
     # The number of its frame, from 1. 0: it was not sent.
     frame: int = 0
     size: int = 0
@@ -113,6 +115,8 @@ class Window:
             if not reply.HasField("error"):
                 self.latency += (at - attempt.sent_at - self.latency) / 8
                 self.fastest = min(self.fastest, at - attempt.sent_at)
+            elif reply.error.reason == "ID_BEHIND" and self._resends(attempt, reply.clock, at):
+                return
             self._answer(attempt, reply, at)
 
     def fail(self, failure: types.Error, at: float) -> None:
@@ -125,6 +129,16 @@ class Window:
         for queue in self._urgent, self._queued:
             while queue:
                 self._answer(queue.popitem(last=False)[0], unsent, at)
+
+    def _resends(self, attempt: Attempt, clock: int, at: float) -> bool:
+        """Queues a write again with a new id. Its caller would be late, because a batch awaits one call at a time."""
+        if attempt.waiter is None or attempt.drop_id is None or not attempt.command.id_replaceable:
+            return False
+        self._leave_slot(attempt, b"")
+        attempt.drop_id(clock)
+        attempt.frame, attempt.queued_at = 0, at
+        self.add(attempt, is_urgent=True)
+        return True
 
     def _ready_queue(self) -> OrderedDict[Attempt, None] | None:
         slots = self._slots

@@ -135,6 +135,10 @@ class Call {
   #isUnknown = false;
   #expiredBirths = 0;
   #futureBirths = 0;
+  /** Whether the last attempt has offered to replace its id. */
+  #idReplaceable = false;
+  /** The last node that has answered ID_BEHIND. The birth is above its clock. */
+  #overtakenNode: number | undefined;
   /** The session's token and generation at the last attempt. */
   #token = EMPTY;
   #generation = 0;
@@ -266,7 +270,9 @@ class Call {
     const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMs(), deadline - started)), 1);
     this.#token = session.token;
     this.#generation = session.generation;
-    const attempt = { body: this.#body, id: this.#id, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
+    const mayBeLocal = this.#isWrite && !usesLog(this.#level);
+    const idReplaceable = (this.#idReplaceable = mayBeLocal && !this.#isUnknown && link.node !== this.#overtakenNode);
+    const attempt = { body: this.#body, id: this.#id, idReplaceable, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
     this.span?.onAttempt(link, this.#level);
     const sent = link.send(attempt, session);
     if (sent instanceof Failure) return sent;
@@ -402,6 +408,11 @@ class Call {
     if (reason === "ID_REUSED" || reason === "ID_RETIRED") ids.replaceClient();
     // The birth may come from this node's clock.
     if (reason === "CLOCK_UNSYNCED" && !this.#isUnknown) this.#endId();
+    if (reason === "ID_BEHIND" && this.#idReplaceable && !this.#isUnknown) {
+      this.#overtakenNode = this.#link?.node;
+      this.#endId();
+      return true;
+    }
     if (reason === "ID_EXPIRED") {
       ids.expireClock();
       this.#endId();

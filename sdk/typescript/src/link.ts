@@ -23,6 +23,7 @@ export interface Attempt {
   /** An encoded `Command`. */
   body: Uint8Array;
   id: OperationId | undefined;
+  idReplaceable: boolean;
   level: Level;
   timeoutMs: number;
   /** Whether the session never has another command in flight, and so can do without a slot. */
@@ -105,7 +106,7 @@ export class Link {
     return this.isIdle && now() - this.#served > PATIENCE_MS;
   }
 
-  send({ body, id, level, timeoutMs, isAlone }: Attempt, session: Session): Sent | Failure {
+  send({ body, id, idReplaceable, level, timeoutMs, isAlone }: Attempt, session: Session): Sent | Failure {
     if (this.hasFailed) return Failure.unsent("the connection has failed");
     const held = session.slot?.link === this ? session.slot : undefined;
     const sessionSlot = held?.number ?? this.#freeSlots.pop() ?? 0;
@@ -114,7 +115,8 @@ export class Link {
     if (!this.isDetour) session.slot = slot;
     slot.commands++;
     const tag = ++this.#lastTag;
-    const fields = { tag, id, level, timeoutMs, token: session.token, sessionSlot, slotReset: !held && sessionSlot > 0 };
+    const slotReset = !held && sessionSlot > 0;
+    const fields = { tag, id, idReplaceable, level, timeoutMs, token: session.token, sessionSlot, slotReset };
     this.#append(body, toBinary(pb.CommandSchema, Object.assign(attemptFields, fields)));
     const outcome: Sent["outcome"] = new Promise((resolve) => this.#pending.set(tag, { resolve, session, slot }));
     return { tag, frame: this.#lastFrame, outcome };
@@ -170,10 +172,10 @@ export class Link {
     } catch {
       return this.#fail(Failure.unanswered(`${this.connection.address} has sent a malformed reply`));
     }
-    // An error shows the session nothing, and may come from a node whose clock is wrong.
-    const served = replies.filter(({ result }) => result.case !== "error");
-    if (served.length) this.#served = this.progress.heard;
-    this.#ids.observe(served.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
+    if (replies.some(({ result }) => result.case !== "error")) this.#served = this.progress.heard;
+    // Any other error shows the session nothing, and may come from a node whose clock is wrong.
+    const trusted = replies.filter(({ result }) => result.case !== "error" || result.value.reason === "ID_BEHIND");
+    this.#ids.observe(trusted.reduce((highest, { clock }) => (clock > highest ? clock : highest), 0n));
     for (const reply of replies) {
       const outcome = reply.result.case === "error" ? Failure.of(reply.result.value) : reply;
       this.#finish(reply.tag, reply.token)?.resolve(outcome);
