@@ -68,11 +68,6 @@ func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb
 	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
 	}
-	if len(command.GetJoin().GetTokens()) == 0 {
-		if err := c.mergeTokens(ctx, deadline); err != nil {
-			return nil, err
-		}
-	}
 	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now(), trace: trace}
 	call.backoff = backoff{budget: &c.nodes.budget, deadline: deadline}
 	// A write may wait for a join while it has a place, so a queued join could deadlock.
@@ -88,7 +83,10 @@ func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb
 	call.leaveWindow()
 	if err == nil && call.isAway {
 		call.rememberRoute(reply)
-		call.adopt(ctx, reply.Token)
+		// The call fails if its session would not cover it.
+		if err = call.adopt(ctx, reply.Token); err != nil {
+			reply, call.isUnknown = nil, call.isWrite
+		}
 	}
 	if err != nil && call.isUnknown {
 		var failed *Error

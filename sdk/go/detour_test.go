@@ -2,7 +2,6 @@ package latitude
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"time"
 
@@ -49,29 +48,6 @@ func TestOnlyStrictCallsFollowAStuckOneAndTheyReturn(t *testing.T) {
 		time.Sleep(returnInterval)
 		home.put(0, Strict)
 		home.expectSent(3)
-	})
-}
-
-func TestAFailedMergeIsRepeatedBeforeTheNextCommand(t *testing.T) {
-	inScene(t, 2, func(home *scene) {
-		away := home.addDetour()
-		strict := home.put(0, Strict)
-		home.report(2, 2*time.Second)
-		home.put(0, Causal)
-		home.serve("home")
-		away.serve("away")
-		home.reply(3, refusal("INTERNAL", ""))
-		expect(home.T, <-strict, nil, NotApplied)
-
-		home.put(0, Causal)
-		join := home.lastCommand()
-		if string(join.Token) != "home" || string(slices.Concat(join.GetJoin().GetTokens()...)) != "away" {
-			home.Fatalf("%v does not merge the tokens", join)
-		}
-		home.serve("both")
-		if put := home.lastCommand(); string(put.Token) != "both" {
-			home.Fatalf("%v lacks the merged token", put)
-		}
 	})
 }
 

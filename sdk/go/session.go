@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/base64"
-	"errors"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -35,8 +33,6 @@ type session struct {
 	generation int
 	// Until when its calls begin on the detour.
 	awayUntil time.Time
-	// Tokens from the detour that token does not cover yet.
-	unmerged [][]byte
 
 	// The records of the transactions that run at a moment. recordsMu guards them instead.
 	records   []*writtenKeys
@@ -44,7 +40,7 @@ type session struct {
 }
 
 func (s *session) reset() {
-	s.token, s.slot, s.blocked, s.unmerged, s.awayUntil = nil, nil, blockage{}, nil, time.Time{}
+	s.token, s.slot, s.blocked, s.awayUntil = nil, nil, blockage{}, time.Time{}
 	s.generation++
 }
 
@@ -110,7 +106,7 @@ func (c *Client) join(ctx context.Context, deadline time.Time, tokens ...[]byte)
 }
 
 // adopt adds the token of a reply from the detour to the session.
-func (c *call) adopt(ctx context.Context, token []byte) {
+func (c *call) adopt(ctx context.Context, token []byte) error {
 	s := c.session
 	c.nodes.mu.Lock()
 	needsJoin := len(token) > 0 && s.generation == c.generation && !bytes.Equal(token, c.command.Token)
@@ -119,38 +115,14 @@ func (c *call) adopt(ctx context.Context, token []byte) {
 		s.token, needsJoin = token, false
 	}
 	c.nodes.mu.Unlock()
+	if !needsJoin {
+		return nil
+	}
 	deadline := c.deadline
 	if c.command.GetJoin() == nil {
 		deadline = latest(deadline, time.Now().Add(mergeTimeout))
 	}
-	if needsJoin && c.join(ctx, deadline, token) != nil {
-		c.nodes.mu.Lock()
-		defer c.nodes.mu.Unlock()
-		if s.generation == c.generation {
-			s.unmerged = append(s.unmerged, token)
-		}
-	}
-}
-
-// mergeTokens repeats the joins that have failed in adopt.
-func (c *Client) mergeTokens(ctx context.Context, deadline time.Time) error {
-	s := c.session
-	for c.nodes.hasDiverted.Load() {
-		c.nodes.mu.Lock()
-		if len(s.unmerged) == 0 {
-			c.nodes.mu.Unlock()
-			break
-		}
-		token := s.unmerged[0]
-		c.nodes.mu.Unlock()
-		if err := c.join(ctx, deadline, token); err != nil && !(s.resets && errors.Is(err, Reason("TOKEN_FOREIGN"))) {
-			return err
-		}
-		c.nodes.mu.Lock()
-		s.unmerged = slices.DeleteFunc(s.unmerged, func(other []byte) bool { return bytes.Equal(other, token) })
-		c.nodes.mu.Unlock()
-	}
-	return nil
+	return c.join(ctx, deadline, token)
 }
 
 func (c *Client) rawToken() []byte {

@@ -1,6 +1,5 @@
 """One command, from its first attempt to its result."""
 
-import contextlib
 from dataclasses import dataclass, replace
 
 from . import _detour, _fork
@@ -18,7 +17,6 @@ from .errors import (
     UnknownOutcomeError,
     gave_up,
     is_temporary,
-    may_pass,
     timed_out,
     unreachable,
 )
@@ -76,18 +74,8 @@ class Context:
         self.session.epoch = self.nodes.ids.confirmed_epoch = epoch
 
     async def merge(self, token: bytes, deadline: float) -> None:
-        """Joins a token from the detour. If that fails, the session keeps it for the next call."""
-        session = self.session
-        try:
-            await replace(self, is_urgent=True, is_merging=True).join([token], deadline)
-        except LatitudeError as error:
-            # The client's own session outlives a recovery, which invalidates the token.
-            if may_pass(error) or not (session.resets and error.blocks_session):
-                with self.nodes.lock:
-                    session.unmerged |= {token}
-                raise
-        with self.nodes.lock:
-            session.unmerged -= {token}
+        """Joins a token from the detour."""
+        await replace(self, is_urgent=True, is_merging=True).join([token], deadline)
 
 
 class Call:
@@ -138,9 +126,6 @@ class Call:
         if isinstance(link, types.Error):
             self._attempt = link
             return
-        if session.unmerged and not context.is_merging:
-            for token in session.unmerged:
-                await context.merge(token, self._deadline)
         while self._is_write and not command.HasField("id"):
             with nodes.lock:
                 if session.epoch == self._ids.epoch():
@@ -302,8 +287,9 @@ class Call:
         if self._failure_at_home is not None:
             _detour.served(context.nodes, context.session, self._command, reply, self._failure_at_home)
         if attempt.needs_merge:
-            with contextlib.suppress(LatitudeError):
-                await context.merge(reply.token, max(self._deadline, now() + _MERGE_SECONDS))
+            # The call fails if its session would not cover it.
+            self._is_unknown = self._is_write
+            await context.merge(reply.token, max(self._deadline, now() + _MERGE_SECONDS))
 
     def _moves(self, link: Link, error: types.Error) -> bool:
         """Chooses the link of the next attempt. Returns whether the call leaves for a node that is known to exist."""
@@ -368,8 +354,7 @@ class Call:
             return False
         with self._context.nodes.lock:
             if session.token == self._command.token:
-                session.token, session.slot, session.blocked = b"", None, None
-                session.unmerged, session.detour_until = frozenset(), 0
+                session.token, session.slot, session.blocked, session.detour_until = b"", None, None, 0
                 self._is_away = None
         return now() < self._deadline
 

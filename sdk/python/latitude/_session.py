@@ -29,8 +29,6 @@ class Session:
     # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
     blocked: tuple[tuple[str, int], float, float] | None = None
     slot: Slot | None = None
-    # Tokens from the detour whose join has failed. The next call joins them first.
-    unmerged: frozenset[bytes] = frozenset()
     # Until then its calls begin on the detour, which has served one that the home node could not.
     detour_until: float = 0.0
     # The records of the transactions that run at a moment.

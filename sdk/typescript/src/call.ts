@@ -83,21 +83,7 @@ export class Context {
       session.token = token;
       return;
     }
-    const { generation } = session;
-    await this.join([token], deadline, signal).catch(() => {
-      if (session.generation === generation) session.unmerged.push(token);
-    });
-  }
-
-  /** Repeats the joins that have failed in `adopt`. */
-  async mergeTokens(deadline: number, signal?: AbortSignal): Promise<void> {
-    const { session } = this;
-    for (const token of session.unmerged) {
-      await this.join([token], deadline, signal).catch((error: LatitudeError) => {
-        if (!session.resets || error.reason !== "TOKEN_FOREIGN") throw error;
-      });
-      session.unmerged = session.unmerged.filter((other) => other !== token);
-    }
+    await this.join([token], deadline, signal);
   }
 }
 
@@ -174,7 +160,6 @@ class Call {
   async result(): Promise<pb.Reply> {
     const { nodes, session } = this.context;
     let last: Failure | undefined;
-    if (session.unmerged.length && !this.#joinsTokens) await this.context.mergeTokens(this.deadline, this.signal);
     try {
       for (;;) {
         if (!this.#tryEnterWindow() && !(await this.#enterWindow())) throw (last ?? nodes.queueFailure()).toError();
@@ -233,6 +218,8 @@ class Call {
     this.#route.remember(reply);
     if (this.context.session.generation !== this.#generation) return;
     const deadline = Math.max(this.deadline, reply.result.case === "join" ? 0 : now() + MERGE_TIMEOUT_MS);
+    // The call fails if its session would not cover it.
+    this.#isUnknown = this.#isWrite;
     await this.context.adopt(reply.token, this.#token, deadline, this.signal);
   }
 

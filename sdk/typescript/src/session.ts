@@ -23,8 +23,6 @@ export class Session {
   generation = 0;
   /** Until when its calls begin on the detour. */
   awayUntil = 0;
-  /** Tokens from the detour that `token` does not cover yet. */
-  unmerged: Uint8Array[] = [];
   /** The records of the transactions that run at a moment. */
   readonly records = new Set<WrittenKeys>();
 
@@ -40,7 +38,6 @@ export class Session {
   reset(): void {
     this.token = EMPTY;
     this.slot = this.blocked = undefined;
-    this.unmerged = [];
     this.awayUntil = 0;
     this.generation++;
   }
