@@ -86,6 +86,7 @@ func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, ta
 	if err != nil {
 		return Aggregate{}, err
 	}
+	c = c.pinned()
 	total := Aggregate{Sum: numberOf(nil), Snapshot: true}
 	reduce := &pb.Reduction{Sum: o.sum, Min: o.min, Max: o.max, Top: uint32(o.top), TopBy: o.topBy}
 	for unread := o.cursor(prefix); !unread.isDone(); {

@@ -32,11 +32,10 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 	isAboveClock := c.overtaken != nil && c.overtaken.node == l.node
 	c.command.IdReplaceable = c.isWrite && !usesLog(c.command.Level) && !c.isUnknown && !isAboveClock
 	c.trace.onAttempt(l)
-	a, failure := l.send(c.command, c.session)
+	a, failure := l.send(c.command, c.session, c.generation)
 	if failure != nil {
 		return nil, nil, failure
 	}
-	c.generation = a.generation
 	reply, isStuck := c.await(ctx, l, a, sent)
 	if reply == nil {
 		reply = l.abandon(a)

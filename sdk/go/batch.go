@@ -21,7 +21,7 @@ type Result struct {
 // not atomic, so it always returns a result for each operation. Its error is that of a failed
 // operation, and of one with an unknown outcome if there is any.
 func (c *Client) Batch(ctx context.Context, ops []Op, opts ...Option) ([]Result, error) {
-	c = c.Keyspace(c.keyspace, opts...)
+	c = c.pinned().Keyspace(c.keyspace, opts...)
 	results := make([]Result, len(ops))
 	var taken atomic.Int64
 	var workers sync.WaitGroup

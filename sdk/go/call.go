@@ -48,8 +48,8 @@ type call struct {
 	wantsDetour, isAway bool
 	// Whether the home node has failed to serve this call.
 	hasLeftHome bool
-	// That of the session at the last attempt.
-	generation int
+	// That of the session in which the call runs.
+	generation int64
 	trace      *requestTrace
 }
 
@@ -57,18 +57,19 @@ type call struct {
 // applied at most once.
 func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
 	trace := c.traceCommand(ctx, command)
-	reply, err := c.executeIn(ctx, trace, command, deadline)
+	reply, err := c.pinned().executeIn(ctx, trace, command, deadline)
 	trace.end(reply, err)
 	return reply, err
 }
 
-// executeIn is like execute, in a span that the caller ends.
+// executeIn is like execute, for a pinned handle, in a span that the caller ends.
 func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
 	size := proto.Size(command)
 	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
 	}
 	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now(), trace: trace}
+	call.generation = c.pin
 	call.backoff = backoff{budget: &c.nodes.budget, deadline: deadline}
 	// A write may wait for a join while it has a place, so a queued join could deadlock.
 	call.isUrgent = command.GetRenewLock() != nil || command.GetUnlock() != nil || command.GetJoin() != nil
@@ -98,7 +99,13 @@ func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb
 
 func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 	var last *pb.Error
-	for ctx.Err() == nil && time.Now().Before(c.deadline) {
+	for !errors.Is(ctx.Err(), context.Canceled) {
+		if err := c.checkSession(); err != nil {
+			return nil, err
+		}
+		if ctx.Err() != nil || !time.Now().Before(c.deadline) {
+			break
+		}
 		if !c.enterWindow(ctx) {
 			return nil, gaveUp(ctx, cmp.Or(last, c.nodes.queueFailure()))
 		}
@@ -110,6 +117,11 @@ func (c *call) retry(ctx context.Context) (*pb.Reply, error) {
 				return nil, err
 			}
 			reply, from, failure = c.attempt(ctx, from)
+		}
+		if failure == nil && c.isInOldSession() {
+			// Its token would block the new session too.
+			c.isUnknown = c.isWrite
+			continue
 		}
 		if failure == nil {
 			c.succeed()
@@ -289,9 +301,13 @@ func (c *call) fallsBack(failure *pb.Error) bool {
 	return true
 }
 
-// resetsSession begins the client's own session again if no node can serve it.
+// resetsSession gives up the client's own session if no node can serve it. It reports whether the
+// token of the attempt is old.
 func (c *call) resetsSession(failure *pb.Error) bool {
 	s := c.session
+	if c.isInOldSession() {
+		return true
+	}
 	if !s.resets || len(c.command.Token) == 0 {
 		return false
 	}

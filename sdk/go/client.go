@@ -22,6 +22,11 @@ type Client struct {
 	defaults *options
 	// An error in the arguments of Keyspace, which all calls return.
 	err error
+	// The requests of a pinned handle belong to one call, which began in this generation of the session.
+	isPinned bool
+	pin      int64
+	// No caller sees the errors of its requests, so they continue in a new session.
+	isBackground bool
 }
 
 // Connect connects to a cluster. ctx limits only this call. The URL has the form
@@ -110,6 +115,7 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 			command.Level = pb.Level_LEVEL_STRICT
 		}
 	}
+	c = c.pinned()
 	deadline := deadlineOf(ctx, o.timeout)
 	trace := c.traceCommand(ctx, command)
 	reply, err := c.executeIn(ctx, trace, command, deadline)

@@ -28,6 +28,9 @@ const (
 	ErrLockHeld Reason = "LOCK_HELD"
 	// ErrLockLost means that a lock has expired or was removed, so another client may hold it.
 	ErrLockLost Reason = "LOCK_LOST"
+	// ErrSessionReset means that the client has given up the session in which the call began. Later
+	// calls use a new session, which may miss earlier writes.
+	ErrSessionReset Reason = "SESSION_RESET"
 	// ErrOutOfBounds means that an add in [Client.Transaction] would leave its bounds.
 	ErrOutOfBounds Reason = "OUT_OF_BOUNDS"
 )
@@ -72,7 +75,7 @@ func (e *Error) Unwrap() error { return e.cause }
 // that session's guarantees, repeat the call in a new [Client.Session], and replace the stored token.
 func BlocksSession(err error) bool {
 	var failed *Error
-	return errors.As(err, &failed) && blocksSession(string(failed.Reason))
+	return errors.As(err, &failed) && (blocksSession(string(failed.Reason)) || failed.Reason == ErrSessionReset)
 }
 
 func blocksSession(reason string) bool {
@@ -129,6 +132,12 @@ func unsent(format string, args ...any) *pb.Error {
 // refusal is a permanent failure that the client finds itself.
 func refusal(reason Reason, message string) *pb.Error {
 	return &pb.Error{Reason: string(reason), Message: message, Outcome: pb.Outcome_OUTCOME_NOT_APPLIED}
+}
+
+// sessionReset is the failure of a call that began in a session that the client has given up.
+func sessionReset() *pb.Error {
+	return refusal(ErrSessionReset, "the client has given up the session of this call, because no node could serve it: "+
+		"later calls use a new session, which may miss earlier writes")
 }
 
 // overloaded is the failure of an attempt for which the client has no room.

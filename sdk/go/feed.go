@@ -35,6 +35,7 @@ type feed struct {
 	at      position
 	// Until its first event, a new watch has only the session's token, which may be reset meanwhile.
 	followsSession bool
+	generation     int64
 	// The link to the node at which the last call of Watch has failed, or nil.
 	failedAt *link
 
@@ -48,8 +49,8 @@ type feed struct {
 
 // startFeed starts a feed that runs until ctx ends.
 func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration) *feed {
-	f := &feed{client: c, request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
-	f.followsSession = len(from.marks) == 0
+	f := &feed{client: c.inBackground(), request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
+	f.followsSession, f.generation = len(from.marks) == 0, c.session.generation.Load()
 	go func() {
 		defer close(f.frames)
 		if f.err = f.run(ctx); ctx.Err() != nil {
@@ -183,8 +184,8 @@ func (f *feed) receive(ctx context.Context, conn *pooled, roundTrip time.Duratio
 		if len(frame.Stalled) == 0 {
 			flowed = time.Now()
 		} else if time.Since(flowed) > watchStallMax {
-			if f.followsSession {
-				f.at.token = f.client.rawToken()
+			if f.followsSession && f.generation != f.client.session.generation.Load() {
+				return sessionReset()
 			}
 			return unsent("%s cannot reach some of the keys", conn.address)
 		}

@@ -32,7 +32,7 @@ type Guard struct {
 
 func newGuard(ctx context.Context, c *Client, take *pb.Command, result *pb.LockResult, sent time.Time) *Guard {
 	g := &Guard{
-		Fence: result.Fence, client: c, keyspace: take.Keyspace, lock: take.GetLock(),
+		Fence: result.Fence, client: c.inBackground(), keyspace: take.Keyspace, lock: take.GetLock(),
 		sent: sent, valid: fromMillis(result.ValidMs),
 	}
 	g.ctx, g.end = context.WithCancelCause(context.WithoutCancel(ctx))

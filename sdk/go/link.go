@@ -32,8 +32,6 @@ type attempt struct {
 	// The number of its frame in the stream, from 1.
 	frame   uint64
 	session *session
-	// That of the session when the command was sent.
-	generation int
 	// Nil on a detour.
 	slot  *slot
 	reply chan *pb.Reply
@@ -82,15 +80,17 @@ func newLink(conn *connection, hello *pb.HelloReply, mu *sync.Mutex, ids *ids) *
 	return l
 }
 
-// send queues a command with the token and the slot of its session.
-func (l *link) send(command *pb.Command, s *session) (*attempt, *pb.Error) {
+// send queues a command with the token and the slot of its session, unless that has been reset.
+func (l *link) send(command *pb.Command, s *session, generation int64) (*attempt, *pb.Error) {
 	a := &attempt{sent: time.Now(), session: s, reply: make(chan *pb.Reply, 1)}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failure != nil {
 		return nil, unsent("the connection to %s has failed", l.conn.address)
 	}
-	a.generation = s.generation
+	if s.generation.Load() != generation {
+		return nil, sessionReset()
+	}
 	if l.isDetour {
 		command.SessionSlot, command.SlotReset = 0, false
 		return a, l.begin(a, command)

@@ -16,11 +16,12 @@ import (
 // Locks are in the keyspace "locks", whatever that of the handle is. Lock takes [LockKeyspace],
 // [LockValue], and a [Timeout] for each try.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration, opts ...Option) (*Guard, error) {
+	c = c.pinned()
 	var last *Error
 	for pause := 20 * time.Millisecond; ctx.Err() == nil; pause = min(2*pause, pauseMax) {
 		guard, err := c.tryLockToEnd(ctx, name, ttl, opts)
 		isRetryable := errors.Is(err, ErrLockHeld) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome)
-		if !isRetryable || errors.Is(err, ErrClosed) {
+		if !isRetryable || errors.Is(err, ErrClosed) || errors.Is(err, ErrSessionReset) {
 			return guard, err
 		}
 		if ctx.Err() == nil {

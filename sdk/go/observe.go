@@ -41,7 +41,7 @@ func (c *Client) Observe(ctx context.Context, name string, opts ...Option) iter.
 			reported = &fence
 			return isKnown || yield(leader, nil)
 		}
-		locks := c.Keyspace(cmp.Or(o.lockKeyspace, locksKeyspace))
+		locks := c.inBackground().Keyspace(cmp.Or(o.lockKeyspace, locksKeyspace))
 		for {
 			goesOn, err := locks.followLeader(ctx, name, report)
 			if errors.Is(err, Reason("KEYSPACE_UNKNOWN")) && locks.keyspace == locksKeyspace {
@@ -67,7 +67,7 @@ func (c *Client) followLeader(ctx context.Context, name string, report func(*Lea
 	isCaughtUp := false
 	for event, err := range c.WatchKey(ctx, name, Strict, Initial()) {
 		if err != nil {
-			return errors.Is(err, context.DeadlineExceeded), err
+			return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrSessionReset), err
 		}
 		switch event.Kind {
 		case EventReset:

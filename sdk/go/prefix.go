@@ -21,7 +21,7 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string, opts ...Option
 		return 0, invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
 	}
 	o.keysOnly = true
-	strict := c.Keyspace(c.keyspace, Strict, Accept(), Timeout(o.timeout))
+	strict := c.pinned().Keyspace(c.keyspace, Strict, Accept(), Timeout(o.timeout))
 	deletion := prefixDeletion{client: strict, unread: o.cursor(prefix)}
 	err = deletion.run(ctx)
 	if deletion.deleted > 0 {

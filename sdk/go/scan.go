@@ -23,6 +23,7 @@ func (c *Client) Scan(ctx context.Context, prefix string, opts ...Option) iter.S
 			yield(Entry{}, err)
 			return
 		}
+		c := c.pinned()
 		for unread := o.cursor(prefix); !unread.isDone(); {
 			reply, isSnapshot, err := c.nextPage(ctx, &unread, nil, o)
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -30,7 +31,10 @@ type session struct {
 	blocked blockage
 	slot    *slot
 	// It increases with each reset.
-	generation int
+	generation atomic.Int64
+	// Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset
+	// is silent.
+	reported atomic.Int64
 	// Until when its calls begin on the detour.
 	awayUntil time.Time
 
@@ -41,7 +45,7 @@ type session struct {
 
 func (s *session) reset() {
 	s.token, s.slot, s.blocked, s.awayUntil = nil, nil, blockage{}, time.Time{}
-	s.generation++
+	s.generation.Add(1)
 }
 
 // A blockage is a run of calls that no node could serve, with the keyspace and level of the first.
@@ -64,6 +68,23 @@ func (c *Client) Session(token string) *Client {
 		defer c.nodes.mu.Unlock()
 		handle.session = &session{epoch: c.nodes.ids.confirmedEpoch}
 	}
+	return &handle
+}
+
+// pinned returns the handle for all requests of a call that begins now. They fail after a reset of
+// the session.
+func (c *Client) pinned() *Client {
+	if c.isPinned || !c.session.resets {
+		return c
+	}
+	handle := *c
+	handle.isPinned, handle.pin = true, c.session.reported.Load()
+	return &handle
+}
+
+func (c *Client) inBackground() *Client {
+	handle := *c
+	handle.isBackground = true
 	return &handle
 }
 
@@ -105,11 +126,25 @@ func (c *Client) join(ctx context.Context, deadline time.Time, tokens ...[]byte)
 	return nil
 }
 
+func (c *call) isInOldSession() bool { return c.generation != c.session.generation.Load() }
+
+func (c *call) checkSession() error {
+	if c.isBackground {
+		c.generation = c.session.generation.Load()
+	} else if c.isInOldSession() {
+		c.nodes.mu.Lock()
+		defer c.nodes.mu.Unlock()
+		c.session.reported.Store(c.session.generation.Load())
+		return rejected(sessionReset())
+	}
+	return nil
+}
+
 // adopt adds the token of a reply from the detour to the session.
 func (c *call) adopt(ctx context.Context, token []byte) error {
 	s := c.session
 	c.nodes.mu.Lock()
-	needsJoin := len(token) > 0 && s.generation == c.generation && !bytes.Equal(token, c.command.Token)
+	needsJoin := len(token) > 0 && !c.isInOldSession() && !bytes.Equal(token, c.command.Token)
 	if needsJoin && s.slot == nil && bytes.Equal(s.token, c.command.Token) {
 		// No other reply has changed the token, and none from the home node can overwrite it.
 		s.token, needsJoin = token, false

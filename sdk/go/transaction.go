@@ -88,7 +88,7 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 	}
 	o.level = pb.Level_LEVEL_STRICT
 	return c.traceFunction(ctx, "transaction", func(ctx context.Context, trace *functionTrace) error {
-		return c.runTransaction(ctx, trace, function, o)
+		return c.pinned().runTransaction(ctx, trace, function, o)
 	})
 }
 

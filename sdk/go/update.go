@@ -22,6 +22,7 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 	if err != nil {
 		return nil, err
 	}
+	c = c.pinned()
 	// A write that has begun gets its full timeout. A shorter one could make its outcome unknown.
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {

@@ -30,7 +30,7 @@ func (c *Client) Read(ctx context.Context, function func(*View) error, opts ...O
 		o.level = pb.Level_LEVEL_STRICT
 	}
 	return c.traceFunction(ctx, "read", func(ctx context.Context, trace *functionTrace) error {
-		return c.runRead(ctx, trace, function, o)
+		return c.pinned().runRead(ctx, trace, function, o)
 	})
 }
 

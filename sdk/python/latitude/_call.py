@@ -17,6 +17,7 @@ from .errors import (
     UnknownOutcomeError,
     gave_up,
     is_temporary,
+    session_reset,
     timed_out,
     unreachable,
 )
@@ -58,6 +59,16 @@ class Context:
     is_merging: bool = False
     # Keeps the client open.
     owner: Owner | None = None
+    # Its commands belong to one call, which began in this generation of the session.
+    generation: int | None = None
+    # No caller sees the errors of its commands, so they continue in a new session.
+    is_background: bool = False
+
+    def pinned(self) -> "Context":
+        """The context for all commands of a call that begins now. They fail after a reset of the session."""
+        if self.generation is not None or not self.session.resets:
+            return self
+        return replace(self, generation=self.session.reported)
 
     async def sleep(self, seconds: float) -> None:
         await self.waiters().wait(seconds)
@@ -84,7 +95,8 @@ class Call:
     def __init__(self, context: Context, command: pb.Command, deadline: float, *, names_level: bool = True) -> None:
         """The call changes `command`. Unless the caller `names_level`, the level is a default of the handle."""
         self._names_level = names_level
-        self._context, self._command, self._deadline = context, command, deadline
+        self._context, self._command, self._deadline = context.pinned(), command, deadline
+        self._generation = self._context.generation or 0
         self._is_write = command.WhichOneof("operation") not in READS
         self._has_ended = False
         # A write needs a new id at a weaker level, so the client falls back, and not the node.
@@ -122,6 +134,7 @@ class Call:
         """Begins an attempt."""
         context, command = self._context, self._command
         nodes, session = context.nodes, context.session
+        self._check_session()
         link = nodes.usable_link() or await nodes.connect(context.waiters, self._deadline)
         if isinstance(link, types.Error):
             self._attempt = link
@@ -141,6 +154,7 @@ class Call:
         self._patience = max(self._patience, link.patience)
         waiter: Waiter[pb.Reply] = context.waiters()
         attempt = Attempt(command, session, waiter, now(), self._deadline, self._patience, self._timeout(link))
+        attempt.generation = self._generation
         if self._is_write:
             attempt.prepare, attempt.drop_id, self._node = self._take_id, self._drop_id, link.node
             may_be_local = command.level not in _detour.LOG_LEVELS
@@ -243,7 +257,7 @@ class Call:
                 self.close()
                 self._is_unknown, self._began, link, last = False, 0, None, None
             # The errors of an earlier level, session or id do not describe the next attempts.
-            if self._becomes_strict(outcome) or self._resets_session(outcome) or self._falls_back(outcome):
+            if self._resets_session(outcome) or self._becomes_strict(outcome) or self._falls_back(outcome):
                 last = None
                 continue
             if link is not None and self._repairs_id(link, outcome):
@@ -338,8 +352,19 @@ class Call:
     def _scope(self) -> tuple[str, int]:
         return self._command.keyspace, self._command.level
 
-    def _resets_session(self, error: types.Error) -> bool:
+    def _check_session(self) -> None:
         session = self._context.session
+        if self._context.is_background:
+            self._generation = session.generation
+        elif self._generation != session.generation:
+            session.reported = session.generation
+            raise session_reset()
+
+    def _resets_session(self, error: types.Error) -> bool:
+        """Gives up the client's own session if no node can serve it. Returns whether the attempt's token is old."""
+        session = self._context.session
+        if self._generation != session.generation:
+            return True
         if not session.resets or not self._command.token:
             return False
         if error.reason in _OF_THE_SESSION:
@@ -354,8 +379,9 @@ class Call:
             return False
         with self._context.nodes.lock:
             if session.token == self._command.token:
-                session.token, session.slot, session.blocked, session.detour_until = b"", None, None, 0
+                session.reset()
                 self._is_away = None
+                return True
         return now() < self._deadline
 
     def _repairs_id(self, link: Link, error: types.Error) -> bool:

@@ -25,7 +25,9 @@ class Guard:
             sent_wall = real_wall() - (now() - sent)
         self.fence = result.fence
         """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
-        self._context, self._take, self._pid = context, take, os.getpid()
+        # Its commands must not wait in the client's queue.
+        self._context = dataclasses.replace(context, is_urgent=True, is_background=True)
+        self._take, self._pid = take, os.getpid()
         self._valid_until = sent + result.valid_ms / 1000
         self._valid_until_wall = sent_wall + result.valid_ms / 1000
         self._ended = threading.Event()
@@ -56,8 +58,7 @@ class Guard:
         unlock = pb.Unlock(key=self._take.lock.key, fence=self.fence)
         deadline = min(max(self._valid_until, now() + 1), now() + 10)
         try:
-            context = dataclasses.replace(self._context, is_urgent=True)
-            await context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
+            await self._context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
         except LatitudeError:
             return
 
@@ -73,8 +74,8 @@ class Guard:
             await self.release()
 
     def _renew(self, sent: float) -> None:
-        # A renewal must not wait for the writes of the caller's session, nor in the client's queue.
-        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter, is_urgent=True)
+        # A renewal must not wait for the writes of the caller's session.
+        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter)
         lock = self._take.lock
         renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
         command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)
@@ -109,7 +110,7 @@ async def take(context: Context, request: pb.Command, timeout: float) -> Guard |
 
 
 async def wait_for(context: Context, request: pb.Command, wait: float, timeout: float) -> Guard:
-    deadline, pause = now() + wait, 0.02
+    context, deadline, pause = context.pinned(), now() + wait, 0.02
     # However short the wait, a free lock is taken over a slow link.
     seconds = timeout
     while True:
@@ -118,7 +119,7 @@ async def wait_for(context: Context, request: pb.Command, wait: float, timeout: 
             if guard := await take(context, request, seconds):
                 return guard
         except LatitudeError as error:
-            if not may_pass(error):
+            if not may_pass(error) or error.reason == "SESSION_RESET":
                 raise
             failure = error
         if now() >= deadline:

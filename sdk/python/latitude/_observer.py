@@ -39,7 +39,7 @@ class Observer:
         try:
             await self._open().start()
         except LatitudeError as error:
-            self._accept_absence(error)
+            self._recover(error)
         return self
 
     async def next(self, timeout: Seconds | None = None) -> Leader | None:
@@ -90,7 +90,7 @@ class Observer:
             if event := await watch.next(deadline - now()):
                 self._apply(event)
         except LatitudeError as error:
-            self._accept_absence(error)
+            self._recover(error)
 
     def _apply(self, event: Event) -> None:
         if event.kind == "caught_up":
@@ -103,8 +103,11 @@ class Observer:
         else:
             self._leader = Leader(event.raw.value, event.raw.version.time) if event.exists else None
 
-    def _accept_absence(self, error: LatitudeError) -> None:
-        """Raises the error, unless it means that the keyspace `locks` does not exist. Then no lock is held."""
+    def _recover(self, error: LatitudeError) -> None:
+        """Raises the error, unless a new watch helps, or the keyspace `locks` does not exist and so no lock is held."""
+        if error.reason == "SESSION_RESET":
+            self._open()
+            return
         if self._keyspace != "locks" or error.reason not in _ABSENT or self._context.nodes.is_replaced:
             raise error
         self._disconnect()

@@ -26,6 +26,10 @@ class Session:
     epoch: int | None = 0
     # A client's own session begins again if no node can serve it.
     resets: bool = False
+    # It increases with each reset.
+    generation: int = 0
+    # Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset is silent.
+    reported: int = 0
     # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
     blocked: tuple[tuple[str, int], float, float] | None = None
     slot: Slot | None = None
@@ -33,6 +37,10 @@ class Session:
     detour_until: float = 0.0
     # The records of the transactions that run at a moment.
     records: set[WrittenKeys] = field(default_factory=set)
+
+    def reset(self) -> None:
+        self.token, self.slot, self.blocked, self.detour_until = b"", None, None, 0
+        self.generation += 1
 
     def adopt(self, sent: bytes, token: bytes) -> bool:
         """Takes the token of a reply outside the slots. Returns False if a node must merge it instead."""

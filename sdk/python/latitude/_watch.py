@@ -12,7 +12,7 @@ from ._connection import Outcome, start_thread
 from ._link import Link
 from ._retries import backoff
 from ._wait import Waiter, now
-from .errors import LatitudeError, is_temporary, unreachable
+from .errors import LatitudeError, is_temporary, session_reset, unreachable
 from .ops import Seconds, time_limit
 from .results import Event
 from .v1 import latitude_pb2 as pb
@@ -108,7 +108,7 @@ class Watch:
 
     def __init__(self, context: Context, request: pb.WatchRequest, position: str | None, timeout: float) -> None:
         # A watch has one join in flight at most, and its events must not wait for the client's queue.
-        self._context = dataclasses.replace(context, is_urgent=True)
+        self._context = dataclasses.replace(context, is_urgent=True, is_background=True)
         self._request, self._timeout = request, timeout
         self._failures = 0
         # While this is the home link, the watch takes the detour.
@@ -123,7 +123,7 @@ class Watch:
         # A position without marks is from before the end of the first initial content.
         request.initial |= bool(position)
         # Until its first event, a new watch has only the session's token, which may be reset meanwhile.
-        self._follows_session = not position
+        self._follows_session, self._generation = not position, context.session.generation
         self._is_closed = False
         self.stalled = False
         """Whether the changes of some keys cannot be followed now."""
@@ -272,5 +272,5 @@ class Watch:
         elif frames is not None and now() - frames.flowed_at > _STALLED_SECONDS:
             self._avoid(frames)
             self._disconnect()
-            if self._follows_session:
-                request.token = self._context.session.token
+            if self._follows_session and self._generation != self._context.session.generation:
+                raise session_reset()

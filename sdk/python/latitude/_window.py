@@ -40,6 +40,8 @@ class Attempt:
     patience: float
     # How long the node may work on the command, unless the deadline is earlier.
     timeout: float
+    # That of the session. After a reset, the command is not sent, and its reply is not used.
+    generation: int = 0
     # Completes the command as it leaves the queue. If it returns False, the caller must try again.
     prepare: Callable[[], bool] | None = None
     # Prepares the command for another id, whose birth must be above this clock.
@@ -150,6 +152,8 @@ class Window:
 
     def _encode(self, attempt: Attempt, at: float) -> bytes | types.Error:
         command, left = attempt.command, attempt.deadline - at
+        if attempt.generation != attempt.session.generation:
+            return types.Error(reason="SESSION_RESET", outcome=types.OUTCOME_NOT_APPLIED)
         # The head of a long queue is always about to expire. Sending it would only waste the node's time.
         if left < min(2 * self.latency, at - attempt.queued_at):
             return queue_full()
@@ -174,6 +178,9 @@ class Window:
         return encoded
 
     def _answer(self, attempt: Attempt, reply: pb.Reply, at: float) -> None:
+        if attempt.generation != attempt.session.generation and not reply.HasField("error"):
+            # Its token would block the new session too.
+            reply = pb.Reply(error=types.Error(reason="SESSION_RESET", outcome=types.OUTCOME_UNKNOWN))
         self._leave_slot(attempt, reply.token)
         if self._slots is None and attempt.waiter is not None:
             attempt.needs_merge = not attempt.session.adopt(attempt.command.token, reply.token)

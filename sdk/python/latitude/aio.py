@@ -191,10 +191,11 @@ class Client:
         Each page is a read of its own. With `snapshot`, all rows are those of one moment, or the scan fails.
         """
         span, given = _scan.select(prefix, start, end, limit), check("scan", options, _options.READ)
+        pinned = self._pinned()
 
         def read(page: pb.Scan) -> Awaitable[pb.Reply]:
             command = pb.Command(query=pb.Query(scan=page, filter=listed(where))) if where else pb.Command(scan=page)
-            return self._read_page(command, given)
+            return pinned._read_page(command, given)
 
         scan = Scan(span.after(after, reverse=reverse), reverse, keys_only, limit)
         async for reply, is_snapshot in _scan.pages(read, scan, snapshot=snapshot):
@@ -253,12 +254,12 @@ class Client:
         and calls `change` again after a concurrent write.
         """
         options = Options(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
-        deadline, pause = self._deadline(options), 0.002
+        pinned, deadline, pause = self._pinned(), self._deadline(options), 0.002
         while True:
-            old = await self.get(key, **options)
+            old = await pinned.get(key, **options)
             result = change(old.value)
             new = None if isinstance(result, ops.Delete) else encode(result)
-            if (await self.compare_and_set(key, old.version, new, ttl=ttl, **options)).applied:
+            if (await pinned.compare_and_set(key, old.version, new, ttl=ttl, **options)).applied:
                 return new
             if now() >= deadline:
                 raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt")
@@ -296,7 +297,7 @@ class Client:
         """
         if not encode(prefix):
             raise invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
-        strict = self.keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
+        strict = self._pinned().keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
         unread, deleted = Scan(Span.select(prefix, b"", None), keys_only=True), 0
         is_flag: bool | None = None
         ahead: Call | None = None
@@ -472,8 +473,9 @@ class Client:
         given = check_defaults("batch", options)
         commands = [self._complete(copy.copy(operation), given) for operation in operations]
         results: list[Entry | Written | LatitudeError] = []
+        pinned = self._pinned()
         for start in range(0, len(commands), _BATCH_WINDOW):
-            results += await self._run_together(commands[start : start + _BATCH_WINDOW], given)
+            results += await pinned._run_together(commands[start : start + _BATCH_WINDOW], given)
         return results
 
     async def watch(
@@ -519,7 +521,7 @@ class Client:
         """Follows the holder of a lock, such as the winner of an election among callers of `lock(name, value=…)`."""
         key = _key(name)
         # Replaces a token that the cluster no longer accepts.
-        await self.join()
+        await dataclasses.replace(self._context, is_background=True).join([], self._deadline({}))
         return await Observer(self._context, keyspace, key, self._timeout()).start()
 
     async def take(self, key: Data, count: int, per: Seconds = 1, *, burst: int = 0, tokens: int = 1) -> Taken:
@@ -573,9 +575,15 @@ class Client:
             raise invalid("a keyspace handle belongs to another cluster: use handles of the transaction's client")
         return self._keyspace or "default", self._options.get("ttl")
 
+    def _pinned(self) -> Self:
+        """The handle for all requests of a call that begins now."""
+        handle = copy.copy(self)
+        handle._context = self._context.pinned()
+        return handle
+
     def _sender(self, timeout: Seconds | None, traceparent: str | None) -> _transaction.Sender:
         options = self._options if traceparent is None else self._options | Defaults(traceparent=traceparent)
-        return _transaction.Sender(self._context, options, self._timeout(timeout))
+        return _transaction.Sender(self._context.pinned(), options, self._timeout(timeout))
 
     def _timeout(self, given: Seconds | None = None) -> float:
         return milliseconds(self._options["timeout"] if given is None else given, "timeout") / 1000
@@ -624,10 +632,12 @@ class Client:
     async def _reduce(
         self, span: Span, where: str | Sequence[str], reduce: pb.Reduction, given: Defaults, snapshot: bool
     ) -> Aggregate:
+        pinned = self._pinned()
+
         async def read(page: pb.Scan) -> pb.Reply:
             query = pb.Query(scan=page, filter=listed(where), reduce=reduce)
             try:
-                return await self._read_page(pb.Command(query=query), given)
+                return await pinned._read_page(pb.Command(query=query), given)
             except LatitudeError as error:
                 message = f"the keys from {page.start!r} cannot be read: {error.message}"
                 raise LatitudeError(error.reason, message) from None

@@ -24,7 +24,7 @@ class LatitudeError(Exception):
     @property
     def blocks_session(self) -> bool:
         """Whether no node could serve the call's session. A new session can continue, but may miss earlier writes."""
-        return self.reason in BLOCKS_SESSION
+        return self.reason in BLOCKS_SESSION or self.reason == "SESSION_RESET"
 
     def __bool__(self) -> bool:
         """False as a result of `batch`. A raised error is true, because `concurrent.futures` drops a false one."""
@@ -70,6 +70,12 @@ def may_pass(error: LatitudeError) -> bool:
 def invalid(message: str) -> LatitudeError:
     """The error for an argument that is not allowed."""
     return LatitudeError("ARGUMENT_INVALID", message)
+
+
+def session_reset() -> LatitudeError:
+    """The error of a call that began in a session that the client has given up."""
+    cause = "the client has given up the session of this call, because no node could serve it: "
+    return LatitudeError("SESSION_RESET", cause + "later calls use a new session, which may miss earlier writes")
 
 
 def unreachable(message: str, *, was_sent: bool) -> types.Error:

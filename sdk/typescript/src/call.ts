@@ -6,7 +6,7 @@ import { serialize } from "./arguments.js";
 import { Backoff, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { EMPTY } from "./data.js";
 import { SEARCH_MS } from "./detour.js";
-import { cancelled, LatitudeError, UnknownOutcomeError } from "./errors.js";
+import { cancelled, LatitudeError, sessionReset, UnknownOutcomeError } from "./errors.js";
 import { Failure } from "./failure.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { Level, type OperationId } from "./generated/latitude/v1/types_pb.js";
@@ -50,18 +50,31 @@ export class Context {
   constructor(
     readonly nodes: Nodes,
     readonly session: Session,
+    /** Its commands belong to one call, which began in this generation of the session. */
+    readonly generation?: number,
+    /** No caller sees the errors of its commands, so they continue in a new session. */
+    readonly isBackground = false,
   ) {}
+
+  /** The context for all commands of a call that begins now. They fail after a reset of the session. */
+  pinned(): Context {
+    return this.generation === undefined ? new Context(this.nodes, this.session, this.session.reported) : this;
+  }
+
+  inBackground(): Context {
+    return new Context(this.nodes, this.session, this.session.generation, true);
+  }
 
   execute(command: Command, deadline: number, signal?: AbortSignal): Promise<pb.Reply> {
     const { tracer } = this.nodes;
     if (tracer && !UNTRACED.includes(command.operation?.case ?? "")) return this.#executeTraced(tracer, command, deadline, signal);
-    return new Call(this, command, deadline, signal).result();
+    return new Call(this.pinned(), command, deadline, signal).result();
   }
 
   #executeTraced(tracer: Tracer, command: Command, deadline: number, signal?: AbortSignal): Promise<pb.Reply> {
     return tracer.request(command.operation?.case ?? "", command.keyspace ?? "", command.level, async (span) => {
       const traced = { ...command, traceparent: command.traceparent || span.traceparent, reportStages: span.isRecording };
-      const reply = await new Call(this, traced, deadline, signal, span).result();
+      const reply = await new Call(this.pinned(), traced, deadline, signal, span).result();
       span.onReceipt(reply.receipt);
       return reply;
     });
@@ -125,9 +138,9 @@ class Call {
   #idReplaceable = false;
   /** The last node that has answered ID_BEHIND. The birth is above its clock. */
   #overtakenNode: number | undefined;
-  /** The session's token and generation at the last attempt. */
+  /** The session's token at the last attempt. */
   #token = EMPTY;
-  #generation = 0;
+  #generation: number;
   /** The link that has replied to the last attempt, or has failed during it. */
   #link: Link | undefined;
 
@@ -146,6 +159,7 @@ class Call {
     this.#backoff = new Backoff(context.nodes.budget, deadline, signal);
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
+    this.#generation = context.generation ?? 0;
     this.#mayTakeLong = mayTakeLong(command);
     this.#route = new Route(context, command);
     this.#level = level;
@@ -162,8 +176,14 @@ class Call {
     let last: Failure | undefined;
     try {
       for (;;) {
+        this.#checkSession();
         if (!this.#tryEnterWindow() && !(await this.#enterWindow())) throw (last ?? nodes.queueFailure()).toError();
         const outcome = await this.#attempt();
+        if (!(outcome instanceof Failure) && session.generation !== this.#generation) {
+          // Its token would block the new session too.
+          this.#isUnknown = this.#isWrite;
+          continue;
+        }
         if (!(outcome instanceof Failure)) {
           this.#backoff.succeed();
           // A join does not wait for the session.
@@ -216,7 +236,6 @@ class Call {
 
   async #finishDetour(reply: pb.Reply): Promise<void> {
     this.#route.remember(reply);
-    if (this.context.session.generation !== this.#generation) return;
     const deadline = Math.max(this.deadline, reply.result.case === "join" ? 0 : now() + MERGE_TIMEOUT_MS);
     // The call fails if its session would not cover it.
     this.#isUnknown = this.#isWrite;
@@ -252,11 +271,11 @@ class Call {
       this.#id = nodes.ids.begin();
     }
     if (signal?.aborted) throw cancelled(signal);
+    this.#checkSession();
     const started = now();
     this.#patienceMs = Math.max(this.#patienceMs, link.patienceMs);
     const timeoutMs = Math.max(Math.floor(Math.min(this.#timeoutMs(), deadline - started)), 1);
     this.#token = session.token;
-    this.#generation = session.generation;
     const mayBeLocal = this.#isWrite && !usesLog(this.#level);
     const idReplaceable = (this.#idReplaceable = mayBeLocal && !this.#isUnknown && link.node !== this.#overtakenNode);
     const attempt = { body: this.#body, id: this.#id, idReplaceable, level: this.#level, timeoutMs, isAlone: this.#isRenewal };
@@ -371,8 +390,18 @@ class Call {
     return `${this.#level} ${this.#keyspace}`;
   }
 
+  #checkSession(): void {
+    const { session, isBackground } = this.context;
+    if (isBackground) this.#generation = session.generation;
+    if (this.#generation === session.generation) return;
+    session.reported = session.generation;
+    throw sessionReset();
+  }
+
+  /** Gives up the client's own session if no node can serve it. Returns whether the attempt's token is old. */
   #resetsSession({ reason }: Failure): boolean {
     const { session } = this.context;
+    if (this.#generation !== session.generation) return true;
     if (!session.resets || !this.#token.length) return false;
     if (OF_THE_SESSION.includes(reason)) {
       // Failures that are far apart do not add up.
@@ -384,8 +413,9 @@ class Call {
     } else if (!OF_THE_TOKEN.includes(reason) || this.#joinsTokens) {
       return false;
     }
-    if (Buffer.compare(session.token, this.#token) === 0) session.reset();
-    return now() < this.deadline;
+    if (Buffer.compare(session.token, this.#token)) return now() < this.deadline;
+    session.reset();
+    return true;
   }
 
   /** Keeps the fault of an id from later writes. Returns whether to retry at once. */

@@ -201,8 +201,9 @@ export class Client {
     checkOptions("scan", options);
     const { where = [] } = options;
     const filter = [where].flat();
+    const pinned = this.#pinned();
     const read = (scan: pb.Scan) =>
-      this.#execute(
+      pinned.#execute(
         { operation: filter.length ? { case: "query", value: { scan, filter } } : { case: "scan", value: scan } },
         options,
       );
@@ -229,7 +230,8 @@ export class Client {
     if (natural(top, "top") > TOP_MAX) throw invalid(`\`top\` must be at most ${TOP_MAX}`);
     if (topBy !== undefined && options.top === undefined) warn("the option `topBy` has no effect without `top`");
     const query = { filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
-    const read = (scan: pb.Scan) => this.#execute({ operation: { case: "query", value: { ...query, scan } } }, options);
+    const pinned = this.#pinned();
+    const read = (scan: pb.Scan) => pinned.#execute({ operation: { case: "query", value: { ...query, scan } } }, options);
     const total = serializable(emptyAggregate());
     for await (const { reply, result, isSnapshot } of pages(read, select(prefix, { start, end }), options.snapshot)) {
       addPage(total, result, top);
@@ -251,12 +253,12 @@ export class Client {
   ): Promise<Uint8Array | undefined> {
     checkOptions("update", options);
     const { timeoutMs, signal, ttlMs, ackReplicas } = options;
-    const deadline = this.#deadline(options);
+    const [pinned, deadline] = [this.#pinned(), this.#deadline(options)];
     for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, 100)) {
-      const old = await this.get(key, { timeoutMs, signal, level: "strict", accept: [] });
+      const old = await pinned.get(key, { timeoutMs, signal, level: "strict", accept: [] });
       const result = await change(old.value);
       const next = result === null ? undefined : copy(result);
-      const { applied } = await this.compareAndSet(old.key, old.version, next, { timeoutMs, signal, ttlMs, ackReplicas });
+      const { applied } = await pinned.compareAndSet(old.key, old.version, next, { timeoutMs, signal, ttlMs, ackReplicas });
       if (applied) return next;
       if (now() >= deadline) {
         throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt");
@@ -301,15 +303,16 @@ export class Client {
       throw invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace");
     }
     const strict = { timeoutMs: options.timeoutMs, signal: options.signal, level: "strict", accept: [] } as const;
+    const pinned = this.#pinned();
     const read = (scan: pb.Scan) =>
-      this.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
+      pinned.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
     let deleted = 0;
     let isFlag: boolean | undefined;
     const deleteRows = async (rows: pb.Row[]) => {
       if (!rows[0]) return;
-      isFlag ??= resultOf(await this.#execute(ops.get(rows[0].key), strict), "get").typed?.value.case === "flag";
+      isFlag ??= resultOf(await pinned.#execute(ops.get(rows[0].key), strict), "get").typed?.value.case === "flag";
       // A flag has no delete: it is absent when it is off.
-      const results = await this.batch(rows.map(({ key }) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
+      const results = await pinned.batch(rows.map(({ key }) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
       const failures = results.filter((outcome) => outcome instanceof LatitudeError);
       deleted += rows.length - failures.length;
       if (failures[0]) throw failures.find(({ outcome }) => outcome === "unknown") ?? failures[0];
@@ -451,9 +454,10 @@ export class Client {
       const own = merge(options, operation.options ?? {});
       return { command: this.#complete(operation, own), timeoutMs: this.#timeoutMs(own), signal: own.signal };
     });
+    const context = this.#context.pinned();
     const run = async ({ command, timeoutMs, signal }: (typeof calls)[number]) => {
       try {
-        const reply = await this.#context.execute(command, now() + timeoutMs, signal);
+        const reply = await context.execute(command, now() + timeoutMs, signal);
         const key = command.operation?.case === "get" && command.operation.value.key;
         return key ? entry(key, resultOf(reply, "get"), reply) : written(reply);
       } catch (error) {
@@ -500,7 +504,7 @@ export class Client {
   /** Waits for a lock, also through an outage. Waiters are not served in order. */
   async lock(name: Data, options: LockOptions = {}): Promise<Guard> {
     checkOptions("lock", options);
-    return Guard.wait(this.#context, copy(name), options, this.#timeoutMs(options));
+    return Guard.wait(this.#context.pinned(), copy(name), options, this.#timeoutMs(options));
   }
 
   /**
@@ -510,7 +514,8 @@ export class Client {
   observe(name: Data, options: ObserveOptions = {}): AsyncGenerator<Leader | undefined, void> {
     checkOptions("observe", options);
     const [key, watching] = [copy(name), { level: "strict", initial: true, signal: options.signal } as const];
-    return observe((keyspace) => this.keyspace(keyspace).watchKey(key, watching), options, this.#context.nodes.closed);
+    const handle = new Client(this.#context.inBackground(), this.#keyspace, this.#defaults);
+    return observe((keyspace) => handle.keyspace(keyspace).watchKey(key, watching), options, this.#context.nodes.closed);
   }
 
   /** Runs `work` under a lock, and releases it. Rejects with `LockLostError` if the lock was lost meanwhile. */
@@ -527,14 +532,20 @@ export class Client {
     return nodes.tracer ? nodes.tracer.request("take", this.#keyspace, undefined, send) : send();
   }
 
+  /** The handle for all requests of a call that begins now. */
+  #pinned(): Client {
+    return new Client(this.#context.pinned(), this.#keyspace, this.#defaults);
+  }
+
   #sender(call: CallName, limits: CommitOptions, chosen: ReadOptions["level"] = "strict"): Sender {
     checkOptions(call, limits);
     const options = { ...limits, level: chosen, accept: [] } as const;
-    const { nodes } = this.#context;
+    const context = this.#context.pinned();
+    const { nodes, session } = context;
     return {
       limits,
       nodes,
-      session: this.#context.session,
+      session,
       describe(handle) {
         if (!(handle instanceof Client)) throw invalid("a keyspace must be a handle, such as `db.keyspace(name)`");
         if (!nodes.sharesCluster(handle.#context.nodes)) {
@@ -544,7 +555,7 @@ export class Client {
       },
       prepare: (keyspace, operation) => {
         const [command, deadline] = [this.keyspace(keyspace).#complete({ operation }, options), this.#deadline(options)];
-        return (moment) => this.#context.execute({ ...command, maxStalenessMs: undefined, moment }, deadline, options.signal);
+        return (moment) => context.execute({ ...command, maxStalenessMs: undefined, moment }, deadline, options.signal);
       },
     };
   }

@@ -18,7 +18,7 @@ export class LatitudeError extends Error {
 
   /** Whether no node could serve the session. To go on without its guarantees, repeat the call in a new session. */
   get blocksSession(): boolean {
-    return BLOCKS_SESSION.includes(this.reason);
+    return BLOCKS_SESSION.includes(this.reason) || this.reason === "SESSION_RESET";
   }
 }
 
@@ -41,6 +41,12 @@ export class LockLostError extends LatitudeError {
 
 export function invalid(message: string): LatitudeError {
   return new LatitudeError("ARGUMENT_INVALID", message);
+}
+
+/** The error of a call that began in a session that the client has given up. */
+export function sessionReset(): LatitudeError {
+  const cause = "the client has given up the session of this call, because no node could serve it";
+  return new LatitudeError("SESSION_RESET", `${cause}: later calls use a new session, which may miss earlier writes`);
 }
 
 /** The error of a call that has failed after it had an effect. */

@@ -56,7 +56,7 @@ export class KeyvLatitude extends EventEmitter {
 
   async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
     const stored = keys.map((key) => this.#prefix + key);
-    return (await read(await this.#database.open(), stored)).map(({ value }) => text(value) as Value | undefined);
+    return (await this.#run((db) => read(db, stored))).map(({ value }) => text(value) as Value | undefined);
   }
 
   /** A TTL of 0 or less deletes the key. A value that is too large deletes it too, and is an error. */
@@ -71,12 +71,13 @@ export class KeyvLatitude extends EventEmitter {
     // A batch has no order, so only the last entry of a key is sent.
     const latest = [...new Map(entries.map((entry) => [this.#prefix + entry.key, entry]))];
     const writes = latest.map(([stored, entry]) => write(stored, entry));
-    const db = await this.#database.open();
-    const results = await db.batch(writes);
-    // The old value must not outlive the write that was meant to replace it.
-    const stale = latest.filter((_, index) => isTooLarge(results[index]));
-    succeeded(await db.batch(stale.map(([stored]) => ops.delete(stored))));
-    succeeded(results);
+    await this.#run(async (db) => {
+      const results = await db.batch(writes);
+      // The old value must not outlive the write that was meant to replace it.
+      const stale = latest.filter((_, index) => isTooLarge(results[index]));
+      succeeded(await db.batch(stale.map(([stored]) => ops.delete(stored))));
+      succeeded(results);
+    });
     return entries.map(() => true);
   }
 
@@ -88,17 +89,16 @@ export class KeyvLatitude extends EventEmitter {
   /** Returns whether all keys existed. */
   async deleteMany(keys: string[]): Promise<boolean> {
     const stored = keys.map((key) => this.#prefix + key);
-    const db = await this.#database.open();
-    const found = await read(db, stored);
+    const found = await this.#run((db) => read(db, stored));
     // An absent key is deleted too, because a write from another region may be in flight.
-    succeeded(await db.batch(stored.map((key) => ops.delete(key))));
+    await this.#run(async (db) => succeeded(await db.batch(stored.map((key) => ops.delete(key)))));
     return found.every(({ exists }) => exists);
   }
 
   /** Deletes the keys of the namespace. It needs a quorum, and can miss the latest writes of other processes. */
   async clear(): Promise<void> {
     const prefix = this.#prefix;
-    await (await this.#database.open()).deletePrefix(prefix);
+    await this.#run((db) => db.deletePrefix(prefix));
   }
 
   /** The keys of the namespace with their values, in key order. */
@@ -112,6 +112,17 @@ export class KeyvLatitude extends EventEmitter {
   /** Closes the connection, unless another store uses it. A later call connects again. */
   async disconnect(): Promise<void> {
     await this.#database.close();
+  }
+
+  /** A cache may miss earlier writes, so a call is repeated once in the client's new session. */
+  async #run<T>(call: (db: Client) => Promise<T>): Promise<T> {
+    const db = await this.#database.open();
+    try {
+      return await call(db);
+    } catch (error) {
+      if (!(error instanceof LatitudeError && error.reason === "SESSION_RESET")) throw error;
+      return call(db);
+    }
   }
 
   /** It is never empty, and never starts with the prefix of another namespace. */

@@ -38,7 +38,7 @@ export class Guard {
 
   private constructor(context: Context, lock: Lock, result: LockResult, sent: Moment) {
     this.fence = result.fence;
-    this.#context = context;
+    this.#context = context.inBackground();
     this.#lock = lock;
     this.#sent = sent;
     this.#validMs = Number(result.validMs);
@@ -83,6 +83,7 @@ export class Guard {
         if (guard) return guard;
       } catch (error) {
         if (options.signal?.aborted || !(error instanceof UnknownOutcomeError || isTemporary(error))) throw error;
+        if (error.reason === "SESSION_RESET") throw error;
         state = `was not taken in time: ${error.message}`;
       }
       if (now() >= deadline) throw new LatitudeError("DEADLINE_EXCEEDED", `the lock "${text(name)}" ${state}`);
@@ -133,7 +134,7 @@ export class Guard {
 
   async #renew(): Promise<void> {
     // A renewal must not wait for the writes of the caller's session.
-    const renewals = new Context(this.#context.nodes, new Session(true));
+    const renewals = new Context(this.#context.nodes, new Session(true)).inBackground();
     const { keyspace, key, ttlMs } = this.#lock;
     const command: Command = { keyspace, operation: { case: "renewLock", value: { key, fence: this.fence, ttlMs } } };
     for (let sent = this.#sent; ; ) {

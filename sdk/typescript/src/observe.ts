@@ -45,8 +45,9 @@ async function* follow(watch: Watch, keyspace: string): Leaders {
       if (isCaughtUp) yield leader;
     }
   } catch (error) {
+    const reason = error instanceof LatitudeError && error.reason;
     // The first lock creates this keyspace.
-    if (keyspace === LOCKS && error instanceof LatitudeError && error.reason === "KEYSPACE_UNKNOWN") yield undefined;
-    else if (!isTemporary(error)) throw error;
+    if (keyspace === LOCKS && reason === "KEYSPACE_UNKNOWN") yield undefined;
+    else if (reason !== "SESSION_RESET" && !isTemporary(error)) throw error;
   }
 }

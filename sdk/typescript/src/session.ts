@@ -21,6 +21,8 @@ export class Session {
   slot: Slot | undefined;
   /** It increases with each reset. */
   generation = 0;
+  /** Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset is silent. */
+  reported = 0;
   /** Until when its calls begin on the detour. */
   awayUntil = 0;
   /** The records of the transactions that run at a moment. */

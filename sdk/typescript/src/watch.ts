@@ -6,7 +6,7 @@ import { serialize } from "./arguments.js";
 import { jitter, OVERLOAD_PAUSE_MS_MAX } from "./backoff.js";
 import { type Context, OF_THE_TOKEN } from "./call.js";
 import { EMPTY } from "./data.js";
-import { cancelled, LatitudeError } from "./errors.js";
+import { cancelled, LatitudeError, sessionReset } from "./errors.js";
 import { Failure, isTemporary } from "./failure.js";
 import * as pb from "./generated/latitude/v1/latitude_pb.js";
 import type { Link } from "./link.js";
@@ -53,10 +53,12 @@ export class Watch implements AsyncIterable<WatchEvent> {
   #error: Error | undefined;
   /** Until its first event, a new watch has only the session's token, which may be reset meanwhile. */
   #followsSession: boolean;
+  /** The generation of the session from which a new watch has its token. */
+  #generation = 0;
 
   /** @internal */
   constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
-    this.#context = context;
+    this.#context = context.inBackground();
     // A position without marks is from before the end of the first initial content.
     this.#request = { ...request, initial: request.initial || Boolean(position) };
     this.#timeoutMs = timeoutMs;
@@ -69,7 +71,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     this.#forgetSignals = [onAbort(context.nodes.closed, () => this.close())];
     if (signal) this.#forgetSignals.push(onAbort(signal, () => this.#end(cancelled(signal))));
     if (signal?.aborted) this.#end(cancelled(signal));
-    this.#run(!position).catch((error: Error) => this.#end(error));
+    this.#run(context, !position).catch((error: Error) => this.#end(error));
   }
 
   /** Resumes after the events that were returned, or shortly before. Store it once they are handled. */
@@ -141,12 +143,13 @@ export class Watch implements AsyncIterable<WatchEvent> {
   }
 
   /** Reads frames until it fails for good. Closing the watch makes it fail. */
-  async #run(isNew: boolean): Promise<never> {
+  async #run(caller: Context, isNew: boolean): Promise<never> {
     const { session } = this.#context;
     const { signal } = this.#closing;
     if (isNew) {
       // Replaces a token that the cluster no longer accepts.
-      await this.#join([]);
+      await caller.join([], now() + this.#timeoutMs, signal);
+      this.#generation = session.generation;
       this.#returned = this.#received = { token: session.token, marks: EMPTY };
     }
     let failedAt: Link | Failure | undefined;
@@ -217,7 +220,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
       const hasGivenUp = now() - flowed > STALLED_MS;
       await this.#until(() => !this.#events.length || !this.#isReady);
       if (hasGivenUp) {
-        if (this.#followsSession) this.#received = { ...this.#received, token: this.#context.session.token };
+        if (this.#followsSession && this.#generation !== this.#context.session.generation) throw sessionReset();
         return Failure.unsent(`${shared.connection.address} cannot reach some of the keys`);
       }
     }

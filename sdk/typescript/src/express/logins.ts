@@ -86,7 +86,8 @@ export class Logins {
       if (!(error instanceof LatitudeError && error.blocksSession) || error === this.#blocked) throw error;
       // The token of another cluster promises no write of this one.
       if (!OF_THE_TOKEN.includes(error.reason)) this.#blocked = error;
-      this.#session = this.#session.session();
+      // The client has replaced its own session already.
+      if (error.reason !== "SESSION_RESET") this.#session = this.#session.session();
       return call(this.#session);
     }
   }
