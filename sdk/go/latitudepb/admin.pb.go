@@ -977,8 +977,7 @@ type ClusterHealth struct {
 	UnderReplicated []uint64 `protobuf:"varint,4,rep,packed,name=under_replicated,json=underReplicated,proto3" json:"under_replicated,omitempty"`
 	// The under-replicated ranges that lack a majority of voters. They cannot serve strict requests.
 	WithoutQuorum []uint64 `protobuf:"varint,5,rep,packed,name=without_quorum,json=withoutQuorum,proto3" json:"without_quorum,omitempty"`
-	// True if there is no problem. Absent if the serving node runs an older version, which also lacks the
-	// fields below.
+	// True if there is no problem.
 	Healthy *bool `protobuf:"varint,6,opt,name=healthy,proto3,oneof" json:"healthy,omitempty"`
 	// A human-readable phrase for each problem.
 	Problems []string `protobuf:"bytes,7,rep,name=problems,proto3" json:"problems,omitempty"`
@@ -994,7 +993,7 @@ type ClusterHealth struct {
 	Shedding []*Shedding `protobuf:"bytes,12,rep,name=shedding,proto3" json:"shedding,omitempty"`
 	// The snapshots that nodes are sending or trying to send.
 	Snapshots []*SnapshotStatus `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// The links that are broken or still use a detour, the worst first. Empty if the serving node runs 0.4.0 or older.
+	// The links that are broken or still use a detour, the worst first.
 	Links         []*LinkStatus `protobuf:"bytes,14,rep,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1138,8 +1137,7 @@ type LinkStatus struct {
 	Broken bool `protobuf:"varint,3,opt,name=broken,proto3" json:"broken,omitempty"`
 	// The nodes that carry its traffic. Each end chooses the relay for its own connections.
 	Relays []uint32 `protobuf:"varint,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`
-	// Set if an end does not reach the other at all: `searching`, `off`, `no_relay`, `forbidden`, `full`, `old_relay`
-	// or `old_end`.
+	// Set if an end does not reach the other at all: `searching`, `off`, `no_relay`, `forbidden` or `full`.
 	NoDetour *string `protobuf:"bytes,5,opt,name=no_detour,json=noDetour,proto3,oneof" json:"no_detour,omitempty"`
 	// The round-trip time on the detour, in microseconds. 0: not measured.
 	RoundTripUs uint64 `protobuf:"varint,6,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
@@ -1576,7 +1574,7 @@ type NodeStatus struct {
 	// The number of replicas that the cluster's metadata assigns to it.
 	Replicas uint32 `protobuf:"varint,10,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The version of its program when it last connected to the serving node. Empty: it has not connected since the
-	// serving node started, or the serving node runs 0.1.0.
+	// serving node started.
 	Version string `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`
 	// If it is not live: the milliseconds since its last reply, or since the serving node started if there was none.
 	SilentMs      uint64 `protobuf:"varint,12,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
@@ -1848,7 +1846,7 @@ type ListDeltasReply struct {
 	Deltas []*UnfoldedDeltas `protobuf:"bytes,2,rep,name=deltas,proto3" json:"deltas,omitempty"`
 	// With `all_nodes`: the replies of the other nodes that responded.
 	Others []*ListDeltasReply `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty"`
-	// The node's clock. Every write that it has acknowledged has an origin timestamp up to this. 0 below feature level 6.
+	// The node's clock. Every write that it has acknowledged has an origin timestamp up to this.
 	Clock         uint64 `protobuf:"fixed64,4,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2626,7 +2624,7 @@ type CreateKeyspaceRequest struct {
 	// The homes of key prefixes. Their ranges are created there, in addition to those of `ranges` or `split_at`.
 	Homes []*Home `protobuf:"bytes,20,rep,name=homes,proto3" json:"homes,omitempty"`
 	// A soft limit on the size of one copy of the data. Above it, writes that add data fail with VALUE_TOO_LARGE.
-	// 0: no limit. It needs feature level 8, and nodes up to 0.4.0 ignore the field.
+	// 0: no limit.
 	MaxSizeBytes  uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7061,7 +7059,6 @@ func (x *ListUsersReply) GetRoles() []*RoleGrant {
 type ExportKeyspacesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For restores: the call fails as CreateKeyspace would with these settings, except that the name may be in use.
-	// Nodes below feature level 6 ignore it.
 	Check         *CreateKeyspaceRequest `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

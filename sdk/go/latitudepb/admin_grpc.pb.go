@@ -131,7 +131,7 @@ type AdminClient interface {
 	// Returns the current settings and range bounds of all keyspaces, for a backup. Needs a quorum of the meta range.
 	ExportKeyspaces(ctx context.Context, in *ExportKeyspacesRequest, opts ...grpc.CallOption) (*ExportKeyspacesReply, error)
 	// Records the progress of a backup, so that the cluster reports its age and keeps the deletions that it needs next.
-	// Needs feature level 6, and the right to read its keyspaces. Safe to repeat.
+	// Needs the right to read its keyspaces. Safe to repeat.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupReply, error)
 	// Removes the record of a backup. Its files stay.
 	ForgetBackup(ctx context.Context, in *ForgetBackupRequest, opts ...grpc.CallOption) (*ForgetBackupReply, error)
@@ -640,7 +640,7 @@ type AdminServer interface {
 	// Returns the current settings and range bounds of all keyspaces, for a backup. Needs a quorum of the meta range.
 	ExportKeyspaces(context.Context, *ExportKeyspacesRequest) (*ExportKeyspacesReply, error)
 	// Records the progress of a backup, so that the cluster reports its age and keeps the deletions that it needs next.
-	// Needs feature level 6, and the right to read its keyspaces. Safe to repeat.
+	// Needs the right to read its keyspaces. Safe to repeat.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupReply, error)
 	// Removes the record of a backup. Its files stay.
 	ForgetBackup(context.Context, *ForgetBackupRequest) (*ForgetBackupReply, error)

@@ -274,7 +274,7 @@ type Command struct {
 	Region string `protobuf:"bytes,29,opt,name=region,proto3" json:"region,omitempty"`
 	// The key expires this many milliseconds after the write: from 1 ms to 3650 days. Absent: the keyspace's
 	// default TTL, if it has one. In a transaction it applies to each write that has no TTL of its own. Reads
-	// and deletes ignore it. A node whose HelloReply has a `feature_level` below 5 ignores it too.
+	// and deletes ignore it.
 	TtlMs *uint64 `protobuf:"varint,30,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
 	// In a Stream: a number from 1 to 1023 that the concurrent commands of one session share. The node joins the
 	// tokens of their replies, so that the last reply's token covers all earlier ones. 0: none. Ignored in unary
@@ -1314,8 +1314,7 @@ type Scan struct {
 	// assemble such a page returns an ordinary one.
 	FullPage bool `protobuf:"varint,8,opt,name=full_page,json=fullPage,proto3" json:"full_page,omitempty"`
 	// At strict or sequential: the reply is one snapshot of the span, or of its first `limit` rows. If those do not fit
-	// the largest page, the scan fails with BATCH_TOO_LARGE. A `limit` of 0 means all rows. Older nodes ignore this
-	// field, so check `snapshot` in the result.
+	// the largest page, the scan fails with BATCH_TOO_LARGE. A `limit` of 0 means all rows.
 	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// At strict: sets `marks` in the result. Not with `full_page`, `snapshot` or a Query.
 	ReportMarks   bool `protobuf:"varint,10,opt,name=report_marks,json=reportMarks,proto3" json:"report_marks,omitempty"`
@@ -1424,7 +1423,7 @@ func (x *Scan) GetReportMarks() bool {
 }
 
 // A scan with a filter, an aggregate or both. The result is a ScanResult. One reply reads at most 2048 rows or
-// 1 MiB, so it may have no rows although `resume` is set. A node that is too old for it replies MALFORMED.
+// 1 MiB, so it may have no rows although `resume` is set.
 //
 // A field is empty for the whole value, or a JSON pointer into a register or a map, such as `/total`.
 type Query struct {
@@ -1491,7 +1490,8 @@ func (x *Query) GetReduce() *Reduction {
 	return nil
 }
 
-// The fields to aggregate. Rows are always counted.
+// The fields to aggregate. Rows are always counted. A number or a sum beyond the range of 64-bit floats fails with
+// OVERFLOW. A client that merges pages must check its own sum too.
 type Reduction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Sum   *string                `protobuf:"bytes,1,opt,name=sum,proto3,oneof" json:"sum,omitempty"`
@@ -1569,7 +1569,10 @@ func (x *Reduction) GetTopBy() string {
 	return ""
 }
 
-// Counters: adds an amount.
+// Counters: adds an amount. Fails with OVERFLOW if that would move the sum out of a signed 64-bit integer, or further
+// out, and so does a transaction with such an add. A causal or eventual add is checked against the sum that its node
+// sees, so concurrent adds can pass the limit. Reads of the value then fail with OVERFLOW, until an add, a reset or a
+// delete brings it back.
 type CounterAdd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -2789,9 +2792,7 @@ func (*TransactWrite_Edit) isTransactWrite_Operation() {}
 // It is strictly serializable, and its level is strict unless the command sets one. The limits are 1024 conditions
 // and writes together, 1 MiB, and 256 KiB of keys. The receiving node coordinates it, even with `no_forward`.
 //
-// After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id. It
-// fails with NOT_ENABLED until the cluster has enabled feature level 6. A node whose HelloReply has a lower
-// `feature_level` replies MALFORMED.
+// After CONFLICT, no attempt with this id has taken effect or ever will: send the command again with a new id.
 type Commit struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Conditions []*CommitCondition     `protobuf:"bytes,1,rep,name=conditions,proto3" json:"conditions,omitempty"`
@@ -3482,9 +3483,6 @@ func (*Reply_Error) isReply_Result() {}
 //
 // Tokens, errors and retries work as for other reads. Any node serves these reads, even with `no_forward`. Send them
 // all to one nearby node, because a change of the node can cost a run. Do not hedge them or answer them from a cache.
-//
-// They fail with NOT_ENABLED until the cluster has enabled feature level 8. An older node ignores `moment`, and
-// returns an ordinary result without this message: treat that as NOT_ENABLED too.
 type MomentReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The opaque moment for the following reads. Never empty.
@@ -4191,7 +4189,10 @@ type TypedValue struct {
 	//	*TypedValue_Map
 	//	*TypedValue_Flag
 	//	*TypedValue_Siblings
-	Value         isTypedValue_Value `protobuf_oneof:"value"`
+	Value isTypedValue_Value `protobuf_oneof:"value"`
+	// The sum of a counter in decimal, if it does not fit into `counter`. Otherwise empty. Only the event of a watch can
+	// have it: other reads of such a value fail with OVERFLOW.
+	ExactCounter  string `protobuf:"bytes,6,opt,name=exact_counter,json=exactCounter,proto3" json:"exact_counter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4278,12 +4279,19 @@ func (x *TypedValue) GetSiblings() *Siblings {
 	return nil
 }
 
+func (x *TypedValue) GetExactCounter() string {
+	if x != nil {
+		return x.ExactCounter
+	}
+	return ""
+}
+
 type isTypedValue_Value interface {
 	isTypedValue_Value()
 }
 
 type TypedValue_Counter struct {
-	// 0 if the key does not exist. Saturates at the limits of a signed 64-bit integer.
+	// 0 if the key does not exist. With `exact_counter`, it is only the nearest limit of 64 bits.
 	Counter int64 `protobuf:"zigzag64,1,opt,name=counter,proto3,oneof"`
 }
 
@@ -4616,7 +4624,7 @@ type CounterAddResult struct {
 	// The version of the key after the add. Absent if nothing was added.
 	Version *Version `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// The sum after the add, or the current sum if nothing was added. Absent for a causal or eventual add,
-	// which does not go through the Raft log.
+	// which does not go through the Raft log, and after an add that leaves the sum beyond 64 bits.
 	Sum           *int64 `protobuf:"zigzag64,3,opt,name=sum,proto3,oneof" json:"sum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4750,8 +4758,7 @@ type ScanResult struct {
 	Warnings []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// With `full_page` or `snapshot`: this page shows the keys that it covers at one moment.
 	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// With `report_marks`: the keys that this page covers, present or not, with one entry for each range. Only an older
-	// node sends none for a span that is not empty.
+	// With `report_marks`: the keys that this page covers, present or not, with one entry for each range.
 	Marks         []*SpanMark `protobuf:"bytes,10,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5941,9 +5948,9 @@ type HelloReply struct {
 	Version string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	// Why the node cannot serve requests or issue timestamps. Empty if it can.
 	NotServing string `protobuf:"bytes,8,opt,name=not_serving,json=notServing,proto3" json:"not_serving,omitempty"`
-	// The highest feature level that this node supports. TTLs, locks, watches, GetMany and Transact need 5.
+	// The highest feature level that this node supports.
 	FeatureLevel uint32 `protobuf:"varint,9,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
-	// The highest `session_slot` of a Stream. 0: the node has neither slots nor Join.
+	// The highest `session_slot` of a Stream.
 	SessionSlots  uint32 `protobuf:"varint,10,opt,name=session_slots,json=sessionSlots,proto3" json:"session_slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6689,14 +6696,15 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"LockResult\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x19\n" +
-	"\bvalid_ms\x18\x03 \x01(\x04R\avalidMs\"\xd0\x01\n" +
+	"\bvalid_ms\x18\x03 \x01(\x04R\avalidMs\"\xf5\x01\n" +
 	"\n" +
 	"TypedValue\x12\x1a\n" +
 	"\acounter\x18\x01 \x01(\x12H\x00R\acounter\x12)\n" +
 	"\x03set\x18\x02 \x01(\v2\x15.latitude.v1.ElementsH\x00R\x03set\x12'\n" +
 	"\x03map\x18\x03 \x01(\v2\x13.latitude.v1.FieldsH\x00R\x03map\x12\x14\n" +
 	"\x04flag\x18\x04 \x01(\bH\x00R\x04flag\x123\n" +
-	"\bsiblings\x18\x05 \x01(\v2\x15.latitude.v1.SiblingsH\x00R\bsiblingsB\a\n" +
+	"\bsiblings\x18\x05 \x01(\v2\x15.latitude.v1.SiblingsH\x00R\bsiblings\x12#\n" +
+	"\rexact_counter\x18\x06 \x01(\tR\fexactCounterB\a\n" +
 	"\x05value\"&\n" +
 	"\bElements\x12\x1a\n" +
 	"\belements\x18\x01 \x03(\fR\belements\"4\n" +

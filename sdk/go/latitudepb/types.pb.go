@@ -672,7 +672,7 @@ type Receipt struct {
 	// For a causal get, the last commit timestamp at which the Raft log may have changed the key, also if the key
 	// does not exist. Two gets with equal `changed` and `unfolded` have read the same writes.
 	Changed uint64 `protobuf:"fixed64,25,opt,name=changed,proto3" json:"changed,omitempty"`
-	// The time of each stage. A short receipt has it with Command.report_stages. Nodes up to 0.4.0 omit it.
+	// The time of each stage. A short receipt has it with Command.report_stages.
 	Stages        *Stages `protobuf:"bytes,26,opt,name=stages,proto3" json:"stages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

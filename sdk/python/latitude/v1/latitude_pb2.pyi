@@ -885,18 +885,20 @@ class TransactWrite(_message.Message):
     def __init__(self, ttl_ms: _Optional[int] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ...) -> None: ...
 
 class TypedValue(_message.Message):
-    __slots__ = ["counter", "flag", "map", "set", "siblings"]
+    __slots__ = ["counter", "exact_counter", "flag", "map", "set", "siblings"]
     COUNTER_FIELD_NUMBER: _ClassVar[int]
+    EXACT_COUNTER_FIELD_NUMBER: _ClassVar[int]
     FLAG_FIELD_NUMBER: _ClassVar[int]
     MAP_FIELD_NUMBER: _ClassVar[int]
     SET_FIELD_NUMBER: _ClassVar[int]
     SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     counter: int
+    exact_counter: str
     flag: bool
     map: Fields
     set: Elements
     siblings: Siblings
-    def __init__(self, counter: _Optional[int] = ..., set: _Optional[_Union[Elements, _Mapping]] = ..., map: _Optional[_Union[Fields, _Mapping]] = ..., flag: bool = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ...) -> None: ...
+    def __init__(self, counter: _Optional[int] = ..., set: _Optional[_Union[Elements, _Mapping]] = ..., map: _Optional[_Union[Fields, _Mapping]] = ..., flag: bool = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., exact_counter: _Optional[str] = ...) -> None: ...
 
 class Unlock(_message.Message):
     __slots__ = ["fence", "key"]

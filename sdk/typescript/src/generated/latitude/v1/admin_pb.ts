@@ -292,8 +292,7 @@ export type ClusterHealth = Message<"latitude.v1.ClusterHealth"> & {
   withoutQuorum: bigint[];
 
   /**
-   * True if there is no problem. Absent if the serving node runs an older version, which also lacks the
-   * fields below.
+   * True if there is no problem.
    *
    * @generated from field: optional bool healthy = 6;
    */
@@ -349,7 +348,7 @@ export type ClusterHealth = Message<"latitude.v1.ClusterHealth"> & {
   snapshots: SnapshotStatus[];
 
   /**
-   * The links that are broken or still use a detour, the worst first. Empty if the serving node runs 0.4.0 or older.
+   * The links that are broken or still use a detour, the worst first.
    *
    * @generated from field: repeated latitude.v1.LinkStatus links = 14;
    */
@@ -396,8 +395,7 @@ export type LinkStatus = Message<"latitude.v1.LinkStatus"> & {
   relays: number[];
 
   /**
-   * Set if an end does not reach the other at all: `searching`, `off`, `no_relay`, `forbidden`, `full`, `old_relay`
-   * or `old_end`.
+   * Set if an end does not reach the other at all: `searching`, `off`, `no_relay`, `forbidden` or `full`.
    *
    * @generated from field: optional string no_detour = 5;
    */
@@ -664,7 +662,7 @@ export type NodeStatus = Message<"latitude.v1.NodeStatus"> & {
 
   /**
    * The version of its program when it last connected to the serving node. Empty: it has not connected since the
-   * serving node started, or the serving node runs 0.1.0.
+   * serving node started.
    *
    * @generated from field: string version = 11;
    */
@@ -771,7 +769,7 @@ export type ListDeltasReply = Message<"latitude.v1.ListDeltasReply"> & {
   others: ListDeltasReply[];
 
   /**
-   * The node's clock. Every write that it has acknowledged has an origin timestamp up to this. 0 below feature level 6.
+   * The node's clock. Every write that it has acknowledged has an origin timestamp up to this.
    *
    * @generated from field: fixed64 clock = 4;
    */
@@ -1264,7 +1262,7 @@ export type CreateKeyspaceRequest = Message<"latitude.v1.CreateKeyspaceRequest">
 
   /**
    * A soft limit on the size of one copy of the data. Above it, writes that add data fail with VALUE_TOO_LARGE.
-   * 0: no limit. It needs feature level 8, and nodes up to 0.4.0 ignore the field.
+   * 0: no limit.
    *
    * @generated from field: uint64 max_size_bytes = 21;
    */
@@ -3488,7 +3486,6 @@ export const ListUsersReplySchema: GenMessage<ListUsersReply> = /*@__PURE__*/
 export type ExportKeyspacesRequest = Message<"latitude.v1.ExportKeyspacesRequest"> & {
   /**
    * For restores: the call fails as CreateKeyspace would with these settings, except that the name may be in use.
-   * Nodes below feature level 6 ignore it.
    *
    * @generated from field: latitude.v1.CreateKeyspaceRequest check = 1;
    */
@@ -5156,7 +5153,7 @@ export const Admin: GenService<{
   },
   /**
    * Records the progress of a backup, so that the cluster reports its age and keeps the deletions that it needs next.
-   * Needs feature level 6, and the right to read its keyspaces. Safe to repeat.
+   * Needs the right to read its keyspaces. Safe to repeat.
    *
    * @generated from rpc latitude.v1.Admin.RecordBackup
    */

@@ -326,7 +326,7 @@ export type Receipt = Message<"latitude.v1.Receipt"> & {
   changed: bigint;
 
   /**
-   * The time of each stage. A short receipt has it with Command.report_stages. Nodes up to 0.4.0 omit it.
+   * The time of each stage. A short receipt has it with Command.report_stages.
    *
    * @generated from field: latitude.v1.Stages stages = 26;
    */
