@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	pb "latitude.invalid/sdk/latitudepb"
@@ -97,6 +98,9 @@ func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, ta
 			return Aggregate{}, err
 		}
 		total.add(reply.GetScan(), o.top)
+		if math.IsInf(total.Sum.Float, 0) || math.IsNaN(total.Sum.Float) {
+			return Aggregate{}, newError("OVERFLOW", "the sum is beyond the range of 64-bit floats: add up fewer rows")
+		}
 		total.Snapshot, total.NotClosed = isSnapshot, unread.notClosed
 	}
 	return total, nil

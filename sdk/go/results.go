@@ -1,6 +1,7 @@
 package latitude
 
 import (
+	"math/big"
 	"strings"
 	"time"
 
@@ -63,6 +64,9 @@ type State struct {
 	// Value is the value of a register.
 	Value   []byte
 	Counter int64
+	// ExactCounter is nil unless the sum exceeds 64 bits. Counter then has the nearest limit. Only an
+	// [Event] can have such a sum: other reads fail with the reason OVERFLOW.
+	ExactCounter *big.Int
 	// Elements are those of a set, in order.
 	Elements []string
 	Fields   map[string][]byte
@@ -123,6 +127,9 @@ func stateOf(raw stored, found bool) State {
 		Found: found, Version: versionOf(raw.GetVersion()),
 		Expires: expiry != nil, TTL: fromMillis(expiry.GetRemainingMs()),
 		Counter: typed.GetCounter(), Flag: typed.GetFlag(), Context: typed.GetSiblings().GetContext(),
+	}
+	if exact := typed.GetExactCounter(); exact != "" {
+		state.ExactCounter, _ = new(big.Int).SetString(exact, 10)
 	}
 	if found && typed == nil {
 		state.Value = present(raw.GetValue())

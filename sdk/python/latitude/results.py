@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import math
 from dataclasses import dataclass
 from typing import Any, Literal, cast
 
@@ -104,8 +105,8 @@ class _Stored:
 
     @property
     def counter(self) -> int:
-        """The sum of a counter, or 0 if the key does not exist."""
-        return self.raw.typed.counter
+        """The sum of a counter, or 0 if the key does not exist. Only in an event can it exceed 64 bits."""
+        return int(self.raw.typed.exact_counter or self.raw.typed.counter)
 
     @property
     def elements(self) -> set[bytes]:
@@ -279,6 +280,8 @@ def add_page(total: Aggregate, page: pb.ScanResult, top: int) -> None:
     total.incomparable += page.incomparable
     total.warnings = list(dict.fromkeys([*total.warnings, *page.warnings]))
     total.sum += number(part.sum)
+    if not math.isfinite(total.sum):
+        raise LatitudeError("OVERFLOW", "the sum is beyond the range of 64-bit floats: add up fewer rows")
     if part.HasField("min"):
         total.min = number(part.min) if total.min is None else min(total.min, number(part.min))
     if part.HasField("max"):

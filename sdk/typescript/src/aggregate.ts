@@ -1,6 +1,7 @@
 /** Merges the aggregates of a query's pages. */
 
 import { copy } from "./data.js";
+import { LatitudeError } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { warn } from "./warn.js";
 
@@ -47,6 +48,9 @@ export function addPage(total: Required<Aggregate>, result: pb.ScanResult, top: 
   total.count += Number(page.count);
   total.sum =
     typeof sum === "bigint" && typeof total.sum === "bigint" ? total.sum + sum : Number(total.sum) + Number(sum);
+  if (!Number.isFinite(Number(total.sum))) {
+    throw new LatitudeError("OVERFLOW", "the sum is beyond the range of 64-bit floats: add up fewer rows");
+  }
   if (page.min && (total.min === undefined || min < total.min)) total.min = min;
   if (page.max && (total.max === undefined || max > total.max)) total.max = max;
   for (const { key, number } of page.top) total.top.push([copy(key), numeric(number)]);

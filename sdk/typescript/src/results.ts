@@ -150,7 +150,7 @@ function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb
     value: exists && !typed ? copy(raw.value ?? "") : undefined,
     version: printable(raw.version),
     ttlMs: raw.expiry && Number(raw.expiry.remainingMs),
-    counter: typed?.case === "counter" ? typed.value : 0n,
+    counter: typed?.case === "counter" ? BigInt(raw.typed?.exactCounter || typed.value) : 0n,
     elements: typed?.case === "set" ? typed.value.elements.map(copy) : [],
     fields: typed?.case === "map" ? typed.value.fields.map((of) => [copy(of.field), copy(of.value)]) : [],
     flag: typed?.case === "flag" && typed.value,
