@@ -313,6 +313,7 @@ func (c *call) resetsSession(failure *pb.Error) bool {
 	}
 	c.nodes.mu.Lock()
 	defer c.nodes.mu.Unlock()
+	isBlocked := true
 	switch failure.Reason {
 	case "REPLICA_BEHIND", "NOT_FOLDED", "TOKEN_FROM_FUTURE":
 		// Failures that are far apart do not add up.
@@ -327,11 +328,12 @@ func (c *call) resetsSession(failure *pb.Error) bool {
 		if len(c.command.GetJoin().GetTokens()) > 0 {
 			return false
 		}
+		isBlocked = false
 	default:
 		return false
 	}
 	if bytes.Equal(s.token, c.command.Token) {
-		s.reset()
+		s.reset(isBlocked)
 	}
 	return true
 }

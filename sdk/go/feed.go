@@ -34,8 +34,8 @@ type feed struct {
 	timeout time.Duration
 	at      position
 	// Until its first event, a new watch has only the session's token, which may be reset meanwhile.
-	followsSession bool
-	generation     int64
+	followsSession   bool
+	earlierBlockages int64
 	// The link to the node at which the last call of Watch has failed, or nil.
 	failedAt *link
 
@@ -50,7 +50,7 @@ type feed struct {
 // startFeed starts a feed that runs until ctx ends.
 func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration) *feed {
 	f := &feed{client: c.inBackground(), request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
-	f.followsSession, f.generation = len(from.marks) == 0, c.session.generation.Load()
+	f.followsSession, f.earlierBlockages = len(from.marks) == 0, c.session.blockages.Load()
 	go func() {
 		defer close(f.frames)
 		if f.err = f.run(ctx); ctx.Err() != nil {
@@ -59,6 +59,9 @@ func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from po
 	}()
 	return f
 }
+
+// blockages returns how often the client has given up a blocked session since the watch began.
+func (f *feed) blockages() int64 { return f.client.session.blockages.Load() - f.earlierBlockages }
 
 func (f *feed) next(ctx context.Context) (feedFrame, error) {
 	select {
@@ -184,7 +187,7 @@ func (f *feed) receive(ctx context.Context, conn *pooled, roundTrip time.Duratio
 		if len(frame.Stalled) == 0 {
 			flowed = time.Now()
 		} else if time.Since(flowed) > watchStallMax {
-			if f.followsSession && f.generation != f.client.session.generation.Load() {
+			if f.followsSession && f.blockages() > 0 {
 				return sessionReset()
 			}
 			return unsent("%s cannot reach some of the keys", conn.address)
@@ -209,6 +212,10 @@ func (f *feed) pass(ctx context.Context, frame *pb.WatchFrame) *pb.Error {
 	}
 	// A read after an event must not be older than that event.
 	if len(frame.Events) > 0 && len(after.token) > 0 {
+		// The token includes the watch's first one, which may block every new session.
+		if f.blockages() > 1 {
+			return sessionReset()
+		}
 		if failure := f.joinSession(ctx, after.token); failure != nil {
 			return failure
 		}

@@ -35,6 +35,8 @@ type session struct {
 	// Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset
 	// is silent.
 	reported atomic.Int64
+	// The number of resets that ended a blockage, and not a rejected token.
+	blockages atomic.Int64
 	// Until when its calls begin on the detour.
 	awayUntil time.Time
 
@@ -43,9 +45,12 @@ type session struct {
 	recordsMu sync.Mutex
 }
 
-func (s *session) reset() {
+func (s *session) reset(isBlocked bool) {
 	s.token, s.slot, s.blocked, s.awayUntil = nil, nil, blockage{}, time.Time{}
 	s.generation.Add(1)
+	if isBlocked {
+		s.blockages.Add(1)
+	}
 }
 
 // A blockage is a run of calls that no node could serve, with the keyspace and level of the first.

@@ -379,7 +379,7 @@ class Call:
             return False
         with self._context.nodes.lock:
             if session.token == self._command.token:
-                session.reset()
+                session.reset(is_blocked=error.reason in _OF_THE_SESSION)
                 self._is_away = None
                 return True
         return now() < self._deadline

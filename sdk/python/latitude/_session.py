@@ -30,6 +30,8 @@ class Session:
     generation: int = 0
     # Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset is silent.
     reported: int = 0
+    # The number of resets that ended a blockage, and not a rejected token.
+    blockages: int = 0
     # The keyspace and level of calls that no node can serve, and the times of their first and last failure.
     blocked: tuple[tuple[str, int], float, float] | None = None
     slot: Slot | None = None
@@ -38,9 +40,10 @@ class Session:
     # The records of the transactions that run at a moment.
     records: set[WrittenKeys] = field(default_factory=set)
 
-    def reset(self) -> None:
+    def reset(self, *, is_blocked: bool) -> None:
         self.token, self.slot, self.blocked, self.detour_until = b"", None, None, 0
         self.generation += 1
+        self.blockages += is_blocked
 
     def adopt(self, sent: bytes, token: bytes) -> bool:
         """Takes the token of a reply outside the slots. Returns False if a node must merge it instead."""

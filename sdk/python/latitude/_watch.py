@@ -123,7 +123,7 @@ class Watch:
         # A position without marks is from before the end of the first initial content.
         request.initial |= bool(position)
         # Until its first event, a new watch has only the session's token, which may be reset meanwhile.
-        self._follows_session, self._generation = not position, context.session.generation
+        self._follows_session, self._earlier_blockages = not position, context.session.blockages
         self._is_closed = False
         self.stalled = False
         """Whether the changes of some keys cannot be followed now."""
@@ -182,6 +182,10 @@ class Watch:
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
+    def _blockages(self) -> int:
+        """How often the client has given up a blocked session since the watch began."""
+        return self._context.session.blockages - self._earlier_blockages
+
     def _disconnect(self) -> None:
         frames, self._frames = self._frames, None
         if frames is not None:
@@ -212,6 +216,9 @@ class Watch:
         frame = self._frame
         # A read after an event must not be older than that event.
         if frame.events and (token := frame.token or self._request.token):
+            # The token includes the watch's first one, which may block every new session.
+            if self._blockages() > 1:
+                raise session_reset()
             least = self._frames.link.patience if self._frames else 1
             try:
                 await self._context.join([token], min(now() + self._timeout, max(deadline, now() + least)))
@@ -272,5 +279,5 @@ class Watch:
         elif frames is not None and now() - frames.flowed_at > _STALLED_SECONDS:
             self._avoid(frames)
             self._disconnect()
-            if self._follows_session and self._generation != self._context.session.generation:
+            if self._follows_session and self._blockages() > 0:
                 raise session_reset()

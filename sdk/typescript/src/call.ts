@@ -414,7 +414,7 @@ class Call {
       return false;
     }
     if (Buffer.compare(session.token, this.#token)) return now() < this.deadline;
-    session.reset();
+    session.reset(OF_THE_SESSION.includes(reason));
     return true;
   }
 

@@ -23,6 +23,8 @@ export class Session {
   generation = 0;
   /** Calls begin in this generation. It follows when one has failed with SESSION_RESET, so no reset is silent. */
   reported = 0;
+  /** The number of resets that ended a blockage, and not a rejected token. */
+  blockages = 0;
   /** Until when its calls begin on the detour. */
   awayUntil = 0;
   /** The records of the transactions that run at a moment. */
@@ -37,11 +39,12 @@ export class Session {
     this.epoch = token.length ? undefined : confirmedEpoch;
   }
 
-  reset(): void {
+  reset(isBlocked: boolean): void {
     this.token = EMPTY;
     this.slot = this.blocked = undefined;
     this.awayUntil = 0;
     this.generation++;
+    if (isBlocked) this.blockages++;
   }
 }
 

@@ -53,8 +53,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
   #error: Error | undefined;
   /** Until its first event, a new watch has only the session's token, which may be reset meanwhile. */
   #followsSession: boolean;
-  /** The generation of the session from which a new watch has its token. */
-  #generation = 0;
+  readonly #earlierBlockages: number;
 
   /** @internal */
   constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
@@ -63,6 +62,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     this.#request = { ...request, initial: request.initial || Boolean(position) };
     this.#timeoutMs = timeoutMs;
     this.#followsSession = !position;
+    this.#earlierBlockages = context.session.blockages;
     this.#owesCaughtUp = request.initial;
     this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
     this.#returned = this.#received;
@@ -128,6 +128,11 @@ export class Watch implements AsyncIterable<WatchEvent> {
     this.#wake();
   }
 
+  /** How often the client has given up a blocked session since the watch began. */
+  get #blockages(): number {
+    return this.#context.session.blockages - this.#earlierBlockages;
+  }
+
   #wake(): void {
     this.#waiters.forEach((wake) => wake());
   }
@@ -149,7 +154,6 @@ export class Watch implements AsyncIterable<WatchEvent> {
     if (isNew) {
       // Replaces a token that the cluster no longer accepts.
       await caller.join([], now() + this.#timeoutMs, signal);
-      this.#generation = session.generation;
       this.#returned = this.#received = { token: session.token, marks: EMPTY };
     }
     let failedAt: Link | Failure | undefined;
@@ -220,7 +224,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
       const hasGivenUp = now() - flowed > STALLED_MS;
       await this.#until(() => !this.#events.length || !this.#isReady);
       if (hasGivenUp) {
-        if (this.#followsSession && this.#generation !== this.#context.session.generation) throw sessionReset();
+        if (this.#followsSession && this.#blockages > 0) throw sessionReset();
         return Failure.unsent(`${shared.connection.address} cannot reach some of the keys`);
       }
     }
@@ -242,6 +246,8 @@ export class Watch implements AsyncIterable<WatchEvent> {
   /** Adds a frame to the session, because a read after an event must not be older than that event. */
   async #cover(frame: pb.WatchFrame): Promise<Failure | undefined> {
     const token = frame.token.length ? frame.token : this.#received.token;
+    // The token includes the watch's first one, which may block every new session.
+    if (frame.events.length && token.length && this.#blockages > 1) throw sessionReset();
     try {
       if (frame.events.length && token.length) await this.#join([token]);
       return undefined;
