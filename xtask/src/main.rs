@@ -107,9 +107,9 @@ cargo xtask <verb>
   fuzz [NAME]   Run all fuzz targets, or those whose names start with NAME, for one minute each.
                 `--time 5m` sets the time per target.
 
-  upgrade       Start a cluster of each earlier release and upgrade it node by node under load.
-                `upgrade COMMIT...` selects releases. Each is built once from the git history into
-                ~/.cache/latitude/released, which takes about ten minutes.
+  upgrade       Start a cluster of the previous release and upgrade it node by node under load.
+                That release is built once from the git history into ~/.cache/latitude/released,
+                which takes about ten minutes.
 
   release       Build the program like `pgo`, and write an archive, a .deb, a wheel, the files of an
                 image and SHA256SUMS into target/dist. Refuses uncommitted changes. `--profile NAME`
@@ -122,7 +122,7 @@ cargo xtask <verb>
   verify        Run the slow checks of a release that have not passed on the current code, and
                 record each pass in tests/verified.txt. Refuses uncommitted changes. `--list` prints
                 the checks that are due and runs none. `--only NAMES` selects checks or groups, as in
-                `--only seeds,upgrade/8ae9baaf`. `--minutes N` starts no check that is expected to
+                `--only seeds,compat/check-store`. `--minutes N` starts no check that is expected to
                 end after that time. Exits with 0 only if no selected check is due any more.
                 `--build` only brings the shipped program, target/verify/latitude, and its packages
                 in target/dist up to date.

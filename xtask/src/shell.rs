@@ -18,7 +18,7 @@ pub(crate) fn check() -> Result<()> {
         "-type",
         "f",
     ]);
-    find.args(["(", "-name", "*.sh", "-o", "-name", "check-*", "-o", "-name", "cli-*", ")"]);
+    find.args(["(", "-name", "*.sh", "-o", "-name", "check-*", ")"]);
     // With `+`, find fails if shellcheck fails.
     run(find.args(["-exec", "shellcheck", "--external-sources", "{}", "+"]))
 }

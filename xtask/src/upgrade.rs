@@ -1,17 +1,17 @@
-//! Tests an upgrade of a cluster from each earlier release, node by node, under load.
+//! Tests an upgrade of a cluster from the previous release, node by node, under load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 use crate::cargo::{self, cargo, run};
 use crate::setup::{Build, cache_dir, setup};
 
-/// The earlier releases, as in docs/reference/releases.md. The newest comes first, because most upgrades start there.
+/// The commit of the previous release, the only one that runs in a cluster with this version.
 #[rustfmt::skip] // tests/packages/lib.sh reads this line.
-pub(crate) const RELEASES: &[&str] = &["8ae9baaf", "2ac5bc2b", "9d5d9c35", "9ce026a9", "ba7679d", "a904995"];
+pub(crate) const RELEASES: &[&str] = &["dcda4c53"];
 
 /// With the same settings and target directory, the releases reuse each other's compiled dependencies.
 const SHARED_PROFILE: [&str; 5] = [
@@ -22,25 +22,17 @@ const SHARED_PROFILE: [&str; 5] = [
     "profile.dev.package.tokio.opt-level=3",
 ];
 
-/// Builds the named releases if necessary, or all of them, and runs the test that upgrades from each.
-pub(crate) fn upgrade(names: &[String]) -> Result<()> {
-    let releases = select(names)?;
+/// Builds the previous release if necessary, and runs the tests that upgrade from it.
+pub(crate) fn upgrade(args: &[String]) -> Result<()> {
+    ensure!(args.is_empty(), "takes no arguments, got `{}`", args.join(" "));
     setup(Build::Optimized)?;
     // With the test target, both commands have the same features and share one build.
     run(&mut cargo(&["build", "--workspace", "--bin", "latitude", "--test", "cluster"]))?;
     let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::"];
-    for release in releases {
+    for release in RELEASES {
         run(cargo(&test).env("LATITUDE_RELEASED_BIN", released(release)?))?;
     }
     Ok(())
-}
-
-fn select(names: &[String]) -> Result<Vec<&'static str>> {
-    if let Some(unknown) = names.iter().find(|name| !RELEASES.contains(&name.as_str())) {
-        bail!("`{unknown}` is no release; the releases are {}", RELEASES.join(", "));
-    }
-    let is_named = |release: &&str| names.is_empty() || names.iter().any(|name| name == release);
-    Ok(RELEASES.iter().copied().filter(is_named).collect())
 }
 
 /// Returns the program of a release. Builds it once from the history of this repository.
@@ -75,7 +67,7 @@ fn unpack(commit: &str, dir: &Path) -> Result<PathBuf> {
         .arg(commit)
         .status()
         .context("cannot start git")?;
-    anyhow::ensure!(git.success(), "this clone lacks commit {commit}: fetch the full history");
+    ensure!(git.success(), "this clone lacks commit {commit}: fetch the full history");
     // With the commit's time on the files, cargo would reuse the crates of another release that has the same version.
     run(Command::new("tar").args(["x", "--touch", "-f"]).arg(&archive).arg("-C").arg(&source))?;
     fs::remove_file(&archive)?;
@@ -87,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_earlier_release_of_the_manual_is_tested() {
+    fn the_last_release_of_the_manual_is_tested() {
         let page = fs::read_to_string(cargo::root().join("docs/reference/releases.md")).unwrap();
-        let table = page.split("\n## ").next().unwrap();
-        let listed = table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-        assert_eq!(listed.rev().collect::<Vec<_>>(), RELEASES);
+        let commits = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        let is_commit = |cell: &&str| cell.len() >= 7 && u64::from_str_radix(cell, 16).is_ok();
+        assert_eq!(commits.rev().find(is_commit).as_slice(), RELEASES);
     }
 
     #[test]
@@ -101,12 +93,5 @@ mod tests {
         let built = modified(dir.path());
         let source = unpack("HEAD", dir.path()).unwrap();
         assert!(modified(&source.join("Cargo.toml")) >= built);
-    }
-
-    #[test]
-    fn arguments_select_releases() {
-        assert_eq!(select(&[]).unwrap(), RELEASES);
-        assert_eq!(select(&["ba7679d".into()]).unwrap(), ["ba7679d"]);
-        assert!(select(&["0.5".into()]).unwrap_err().to_string().contains("8ae9baaf"));
     }
 }

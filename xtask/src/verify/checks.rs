@@ -177,16 +177,16 @@ fn searches() -> impl Iterator<Item = Check> {
 
 fn compatibility() -> Result<Vec<Check>> {
     let mut scripts = release::file_names(&root().join("tests/compat"))?;
-    scripts.retain(|name| name.starts_with("check-") || name.starts_with("cli-"));
+    scripts.retain(|name| name.starts_with("check-"));
     let scripts = scripts.iter().map(|name| {
-        let check = Check::new(format!("compat/{name}"), 2, format!("tests/compat/{name} QUICK ."));
-        let sdks: &[&str] = if name == "check-sdks" { &["sdk"] } else { &[] };
-        check.on(&["tests/compat"]).on(sdks).with(Need::Quick)
+        Check::new(format!("compat/{name}"), 2, format!("tests/compat/{name} QUICK"))
+            .on(&["tests/compat"])
+            .with(Need::Quick)
     });
     let upgrades = RELEASES.iter().map(|release| {
-        Check::new(format!("upgrade/{release}"), 15, format!("cargo xtask upgrade {release}"))
+        Check::new(format!("upgrade/{release}"), 15, "cargo xtask upgrade")
             .on(PROCESS_TESTS)
-            .on(&["tests/tests/rolling*", "tests/tests/calls.rs", "xtask/src/upgrade.rs"])
+            .on(&["tests/tests/rolling*", "xtask/src/upgrade.rs"])
     });
     Ok(scripts.chain(upgrades).map(|check| check.on(PRODUCT)).collect())
 }
