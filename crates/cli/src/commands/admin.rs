@@ -18,7 +18,7 @@ pub(crate) mod ranges;
 mod rebalancer;
 pub(crate) mod role;
 mod settings;
-mod status;
+pub(crate) mod status;
 mod transactions;
 mod upgrade;
 mod user;
