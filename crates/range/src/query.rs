@@ -93,7 +93,7 @@ impl Query {
 
     /// Adds a row to the aggregate, and returns whether it was counted. Call [`Query::finish`] after the last.
     ///
-    /// Fails if an integer to aggregate, or the sum, exceeds 128 bits.
+    /// Fails if a number to aggregate, or the sum, exceeds 128 bits or the range of floats.
     pub fn visit(
         &self,
         key: &[u8],
@@ -131,7 +131,10 @@ impl Query {
             aggregate.skipped += 1;
             return Ok(false);
         };
-        aggregate.try_merge(one).map(|()| true)
+        aggregate.try_merge(one).map(|()| true).map_err(|error| {
+            let message = format!("at the key \"{}\", {}", key.escape_ascii(), error.message);
+            Error { message, ..error }
+        })
     }
 
     /// Completes the aggregate of a page.
@@ -172,7 +175,7 @@ impl Query {
     }
 }
 
-/// The number to aggregate from a field, if it has a finite one.
+/// The number to aggregate from a field, if it has one.
 fn number_at(key: &[u8], value: &Value, field: &str) -> Result<Option<Number>, Error> {
     let Some(Scalar::Number(decimal)) = Scalar::at(value, field) else { return Ok(None) };
     let number = decimal.number.ok_or_else(|| {
@@ -182,7 +185,15 @@ fn number_at(key: &[u8], value: &Value, field: &str) -> Result<Option<Number>, E
             key.escape_ascii()
         ))
     })?;
-    Ok(number.as_f64().is_finite().then_some(number))
+    if !number.as_f64().is_finite() {
+        let message = format!(
+            "the field {field:?} of the key \"{}\" is beyond the range of 64-bit floats, so it cannot be \
+             aggregated: exclude the row with a filter",
+            key.escape_ascii()
+        );
+        return Err(Error::new(Reason::Overflow, message));
+    }
+    Ok(Some(number))
 }
 
 impl Comparison {
@@ -208,6 +219,9 @@ impl Comparison {
         check_field(field)?;
         let written = constant.trim();
         let constant = Scalar::parse(written.as_bytes()).into_owned();
+        if matches!(&constant, Scalar::Number(number) if number.has_clamped_exponent()) {
+            return Err(invalid(format!("the exponent in the comparison {text:?} is too large")));
+        }
         let is_bare_text =
             matches!(&constant, Scalar::Text(parsed) if parsed.len() == written.len());
         let mistake = mistakes::in_text(written).filter(|_| is_bare_text);
@@ -246,7 +260,7 @@ impl<'a> Scalar<'a> {
                 Self::Text(serde_json::from_str::<String>(json).ok()?.into_bytes().into())
             }
             [b'[' | b'{', ..] => return None,
-            _ => Self::Number(Decimal::parse(json)?),
+            _ => Self::Number(Decimal::parse(json)),
         })
     }
 
@@ -254,7 +268,7 @@ impl<'a> Scalar<'a> {
     fn at(value: &'a Value, field: &str) -> Option<Self> {
         let (bytes, rest) = match (value, field) {
             (Value::Counter(Some(sum)), "") => {
-                return Decimal::parse(&sum.to_string()).map(Self::Number);
+                return Some(Self::Number(Decimal::parse(&sum.to_string())));
             }
             (Value::Flag(flag), "") => return Some(Self::Flag(*flag)),
             (Value::Register(Some(bytes)), _) => (bytes, field),
@@ -356,6 +370,7 @@ mod tests {
             ("=10", &register("010"), Some(false)),
             ("=a", &register(r#""\u0061""#), Some(true)),
             ("<0", &Value::Counter(Some(-1)), Some(true)),
+            (">9223372036854775807", &Value::Counter(Some(1 << 63)), Some(true)),
             ("=true", &Value::Flag(true), Some(true)),
             ("=a", &Value::Set(vec!["a".into()]), None),
             ("/0=1", &register(&"[".repeat(100_000)), None),
@@ -405,7 +420,7 @@ mod tests {
     #[test]
     fn an_aggregate_of_integers_is_exact_or_fails() {
         let all =
-            aggregate(&["89445001021983048201", "89445001021983048202", "-0", "1e999"]).unwrap();
+            aggregate(&["89445001021983048201", "89445001021983048202", "-0", "none"]).unwrap();
         assert_eq!((all.sum, all.skipped), (Number::Integer(178890002043966096403), 1));
         assert_eq!([all.max.unwrap(), all.top[0].1], [Number::Integer(89445001021983048202); 2]);
         let (least, most) = (i128::MIN.to_string(), i128::MAX.to_string());
@@ -413,6 +428,28 @@ mod tests {
         for values in [[&*most, "1"], [&*least, "-1"], [&least[1..], "0"]] {
             assert_eq!(aggregate(&values).unwrap_err().reason, Reason::ArgumentInvalid);
         }
+    }
+
+    #[test]
+    fn a_number_or_a_sum_beyond_the_range_of_floats_fails_and_names_the_key() {
+        let endless = format!("1e{}", "9".repeat(50));
+        let cases: [&[&str]; 5] = [
+            &["1", "1e999"],
+            &["-1e999"],
+            &[&endless],
+            &["1e308", "1e308", "-1e308", "-1e308"],
+            &["-1e308", "-1e308"],
+        ];
+        for values in cases {
+            let error = aggregate(values).unwrap_err();
+            assert_eq!(error.reason, Reason::Overflow, "{values:?}");
+            assert!(error.message.contains("key \"k\""), "{error}");
+        }
+        let finite = aggregate(&["1e308", "-1e308", "1e308", "1e-999"]).unwrap();
+        assert_eq!((finite.sum, finite.count), (Number::Real(1e308), 4));
+        assert_eq!(verdict("<1e308", &register(&endless)), Some(false));
+        assert_eq!(verdict(">1e999", &register(&endless)), Some(true));
+        assert!(Query::new(&[format!("<{endless}")], None).is_err());
     }
 
     #[test]

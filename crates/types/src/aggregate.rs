@@ -85,13 +85,17 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
-    /// Like [`Aggregate::merge`], but fails if a sum of integers cannot stay exact.
+    /// Like [`Aggregate::merge`], but fails if a sum of integers cannot stay exact, or a sum of floats is not finite.
     pub fn try_merge(&mut self, other: Self) -> Result<(), Error> {
         if let (Number::Integer(a), Number::Integer(b)) = (self.sum, other.sum)
             && a.checked_add(b).is_none()
         {
             let message = "the sum does not fit into a signed 128-bit integer: add up fewer rows";
             return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        if !self.sum.plus(other.sum).as_f64().is_finite() {
+            let message = "the sum is beyond the range of 64-bit floats: add up fewer rows";
+            return Err(Error::new(Reason::Overflow, message));
         }
         self.merge(other);
         Ok(())
@@ -135,5 +139,14 @@ mod tests {
         assert_eq!(Integer(odd).plus(Integer(u64::MAX.into())), Integer(odd + (1 << 64) - 1));
         assert_eq!(Integer(1).plus(Real(0.5)), Real(1.5));
         assert_eq!(Integer(i128::MAX).plus(Integer(i128::MAX)), Real(u128::MAX as f64));
+    }
+
+    #[test]
+    fn a_merge_fails_if_its_sum_of_floats_is_not_finite() {
+        let of = |sum| Aggregate { sum: Real(sum), ..Aggregate::default() };
+        for sum in [f64::MAX, f64::MIN] {
+            assert_eq!(of(sum).try_merge(of(sum)).unwrap_err().reason, Reason::Overflow);
+            assert_eq!(of(sum).try_merge(of(-sum)), Ok(()));
+        }
     }
 }
