@@ -7,6 +7,7 @@ mod large_sets;
 mod long_ids;
 mod memory;
 mod nginx;
+mod numbers;
 mod refusals;
 mod removes;
 mod retries;

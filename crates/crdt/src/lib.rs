@@ -47,6 +47,7 @@ mod merge;
 mod op;
 mod repeated;
 mod size_limit;
+mod sum_limit;
 mod value;
 mod value_type;
 
@@ -60,5 +61,6 @@ pub use merge::{MergeError, Outcome, State, Write};
 pub use op::{Expected, LockOp, Op, OpError, Returns, Touched, Traits};
 pub use repeated::repeated_removals;
 pub use size_limit::CONTENT_LEN_MAX;
+pub use sum_limit::saturated;
 pub use value::{LIVE_IDS_KEPT, LIVE_IDS_KEPT_PER_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

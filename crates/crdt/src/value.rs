@@ -27,8 +27,8 @@ pub enum Value {
     Register(Option<Bytes>),
     /// The values of concurrent writes, by id; empty if the key does not exist.
     Siblings(Vec<Sibling>),
-    /// A counter's sum, clamped to 64 bits; `None` if the key does not exist.
-    Counter(Option<i64>),
+    /// A counter's exact sum; `None` if the key does not exist.
+    Counter(Option<i128>),
     /// A set's elements in order. An empty set does not exist.
     Set(Vec<Bytes>),
     /// A map's fields in order, each with its value. An empty map does not exist.
@@ -50,7 +50,7 @@ pub struct Sibling {
 
 impl Content {
     /// The live copies of one element or field.
-    pub(crate) fn copies_of(&self, name: &Bytes) -> &[Element] {
+    pub fn copies_of(&self, name: &Bytes) -> &[Element] {
         let live = self.elements();
         let rest = &live[live.partition_point(|element| element.name < *name)..];
         &rest[..rest.partition_point(|element| element.name == *name)]
@@ -76,7 +76,7 @@ impl Content {
                 _ => None,
             }),
             ValueType::Counter => Value::Counter(match *self {
-                Content::Counter(sum) => Some(saturated(sum)),
+                Content::Counter(sum) => Some(sum),
                 _ => None,
             }),
             ValueType::Siblings => Value::Siblings(live.iter().map(sibling).collect()),
@@ -195,11 +195,6 @@ impl State {
             | Op::Touch(_) => Vec::new(),
         }
     }
-}
-
-/// Clamps a sum to the 64 bits that readers get.
-pub(crate) fn saturated(sum: i128) -> i64 {
-    i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX })
 }
 
 fn sibling(element: &Element) -> Sibling {

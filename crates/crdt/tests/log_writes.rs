@@ -145,19 +145,19 @@ fn an_add_within_bounds_is_checked_at_its_log_position_and_returns_the_sum() {
 }
 
 #[test]
-fn a_counter_beyond_64_bits_reads_clamped_and_keeps_counting() {
+fn a_counter_beyond_64_bits_stays_exact_and_keeps_counting() {
     let mut base = Base::new(ValueType::Counter);
     for birth in 1..=3 {
         base.fold(birth, &Op::Add { amount: i64::MAX }, &[]);
     }
-    assert_eq!(base.value(), Value::Counter(Some(i64::MAX)));
+    assert_eq!(base.value(), Value::Counter(Some(3 * i128::from(i64::MAX))));
     for birth in 4..=6 {
         base.fold(birth, &Op::Add { amount: -i64::MAX }, &[]);
     }
     assert_eq!(base.value(), Value::Counter(Some(0)));
     base.fold(7, &Op::Add { amount: i64::MIN }, &[]);
     base.fold(8, &Op::Add { amount: i64::MIN }, &[]);
-    assert_eq!(base.value(), Value::Counter(Some(i64::MIN)));
+    assert_eq!(base.value(), Value::Counter(Some(2 * i128::from(i64::MIN))));
 }
 
 /// Pitfall 6: a reset removes the adds that the base holds at its log position. An add that it has not seen

@@ -55,10 +55,15 @@ pub(crate) fn entry(
     expiry: Option<&v1::Expiry>,
 ) -> Json {
     let mut entry = object(&[("key", key), ("value", value.filter(|_| typed.is_none()))]);
-    if let Some(typed) = typed.and_then(|typed| typed.value.as_ref()) {
+    if let Some(v1::TypedValue { value: Some(typed), exact_counter }) = typed {
         let (name, value) = typed_value(typed);
         entry["type"] = name.into();
         entry = with_exact(entry, "value", Some(value));
+        if !exact_counter.is_empty() {
+            for name in ["value", "value_text"] {
+                entry[name] = exact_counter.as_str().into();
+            }
+        }
         if let Value::Siblings(siblings) = typed {
             entry["context"] = STANDARD.encode(&siblings.context).into();
         }

@@ -312,7 +312,7 @@ pub(crate) fn failure(error: &v1::Error) -> (StatusCode, Json) {
     let status = match (reason, reason.kind()) {
         _ if !is_known => StatusCode::GATEWAY_TIMEOUT,
         (Reason::ValueTooLarge | Reason::BatchTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
-        (Reason::IdReused | Reason::IdExpired | Reason::IdFromFuture, _) => {
+        (Reason::IdReused | Reason::IdBehind | Reason::IdExpired | Reason::IdFromFuture, _) => {
             StatusCode::UNPROCESSABLE_ENTITY
         }
         (Reason::Conflict, _) => StatusCode::CONFLICT,

@@ -151,6 +151,18 @@ fn an_event_names_its_charset_and_has_no_unicode_line_breaks() {
 }
 
 #[test]
+fn an_event_has_a_counter_beyond_64_bits_as_an_exact_string() {
+    let (value, sum) = (Some(v1::typed_value::Value::Counter(i64::MIN)), "-9223372036854775809");
+    let typed = Some(v1::TypedValue { value, exact_counter: sum.into() });
+    let event = v1::Event { kind: v1::EventKind::Put.into(), typed, ..Default::default() };
+    let frame = v1::WatchFrame { events: vec![event], ..Default::default() };
+    let message = String::from_utf8(EventStream::new(&Default::default()).message(&frame)).unwrap();
+    for name in ["value", "value_text"] {
+        assert!(message.contains(&format!(r#""{name}":"{sum}""#)), "{message}");
+    }
+}
+
+#[test]
 fn a_list_of_etags_reports_a_failed_condition_only_if_no_write_can_have_applied() {
     use v1::reply::Result::{CompareAndSet, Error as Failed};
     let cas = |applied| CompareAndSet(v1::CompareAndSetResult { applied, version: None });

@@ -24,6 +24,7 @@ mod holds;
 pub(crate) mod lookup;
 pub(crate) mod meta;
 pub(crate) mod meters;
+mod overflow;
 pub(crate) mod own_writes;
 pub(crate) mod probe;
 mod query;

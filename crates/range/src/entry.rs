@@ -209,6 +209,11 @@ impl Operation {
         extension::number(&self.extensions, extension::FINGERPRINT)
     }
 
+    /// Whether it has the extension [`Extension::sum_limit`].
+    pub(crate) fn limits_sums(&self) -> bool {
+        self.extensions.iter().any(|extension| extension.kind == extension::SUM_LIMIT)
+    }
+
     /// Whether it is a step of a transaction on any keys.
     pub fn is_step(&self) -> bool {
         self.extensions.iter().any(|extension| extension.kind == extension::STEP)

@@ -30,6 +30,8 @@ pub(crate) const CHANGED: u16 = 22;
 pub(crate) const CLAIM: u16 = 23;
 /// In an operation with a Commit or a Prepare: a [`SpanReport`].
 pub(crate) const SPAN_REPORT: u16 = 24;
+/// In an operation with adds: apply must keep their sums within 64 bits. It has no body.
+pub(crate) const SUM_LIMIT: u16 = 25;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -71,6 +73,12 @@ impl Extension {
         Self::of_number(CLAIM, tag)
     }
 
+    /// Makes apply reject an operation if one of its adds [overflows](crate::Content::overflows). The entry carries
+    /// this rule, so all replicas agree on it, and earlier entries keep their effect.
+    pub fn sum_limit() -> Self {
+        Self { kind: SUM_LIMIT, body: Bytes::new() }
+    }
+
     pub(crate) fn span_report(report: &SpanReport) -> Self {
         Self { kind: SPAN_REPORT, body: codec::encode_between(&[], report, 0).into() }
     }
@@ -105,7 +113,8 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
-        } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT) && extension.number().is_none()
+        } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT | SUM_LIMIT)
+            && extension.number().is_none()
         {
             let message = format!("its extension {kind} does not have 8 bytes");
             return Err(DecodeError::Damaged { what, message });

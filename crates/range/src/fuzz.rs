@@ -134,7 +134,12 @@ fn extended() -> Vec<Operation> {
     let with_ttl =
         (51..).zip(ops).map(|(at, op)| Operation { extensions: ttl(), ..operation(at, op) });
     let extensions = vec![Extension::transaction(&transaction())];
-    [Operation { extensions, ..operation(50, Op::Transact) }].into_iter().chain(with_ttl).collect()
+    let transact = Operation { extensions, ..operation(50, Op::Transact) };
+    let limited = (60..62).map(|at| Operation {
+        extensions: vec![Extension::sum_limit()],
+        ..operation(at, Op::Add { amount: i64::MAX })
+    });
+    [transact].into_iter().chain(limited).chain(with_ttl).collect()
 }
 
 /// Every kind of entry, with commit timestamps above those of [`written`].

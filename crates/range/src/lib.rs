@@ -105,7 +105,7 @@ pub use image::{ImageChecksum, image_spans};
 pub use key_locks::{KeyLock, Locks, RECORD_BYTES_MAX, RECORDS_MAX};
 pub use latitude_crdt::{
     Content, Edit, Element, Expected, Listing, Load, LockOp, Op, OpError, Returns, Sibling,
-    Touched, Traits, Value, ValueType,
+    Touched, Traits, Value, ValueType, saturated,
 };
 pub use meta::{
     LOCKS_RULES, LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta, Rules,

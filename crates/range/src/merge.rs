@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use latitude_crdt::{
-    Content, MergeError, Op, Outcome, Returns, State, Value, ValueType, Write, WritePosition,
+    Content, MergeError, Op, Outcome, Returns, State, ValueType, Write, WritePosition, saturated,
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
@@ -33,6 +33,8 @@ pub(crate) struct MergeContext {
     /// The time of the latest tombstone that a sweep has dropped.
     pub(crate) swept: Timestamp,
     pub(crate) at: WritePosition,
+    /// Whether the operation has a [sum limit](crate::Extension::sum_limit). A fold or a Finish never has one.
+    pub(crate) limits_sums: bool,
 }
 
 /// The result of a log write and, if that reveals the previous value, the value's dependencies.
@@ -45,7 +47,9 @@ enum Merged {
     /// The condition did not hold. Carries the dependencies of the value that was found.
     Mismatch { found: Option<WriteTime>, deps: Dependencies },
     /// The sum would have been out of bounds. Carries the dependencies of the value that was found.
-    OutOfBounds { found: i64, deps: Dependencies },
+    OutOfBounds { found: i128, deps: Dependencies },
+    /// The sum would have left 64 bits.
+    Overflow,
     /// The key is full.
     Full,
 }
@@ -54,17 +58,13 @@ enum Merged {
 struct Stored {
     version: WriteTime,
     /// Zero unless the key is a counter.
-    sum: i64,
+    sum: i128,
     deps: Dependencies,
 }
 
 impl From<ValueRow> for Stored {
     fn from(row: ValueRow) -> Self {
-        let sum = match row.read(ValueType::Counter) {
-            Value::Counter(sum) => sum.unwrap_or_default(),
-            _ => 0,
-        };
-        Self { version: row.version, sum, deps: row.deps }
+        Self { version: row.version, sum: row.content.sum(), deps: row.deps }
     }
 }
 
@@ -103,7 +103,7 @@ impl MergeContext {
     pub(crate) fn new(meta: &RangeMeta, commit_ts: CommitTimestamp, ordinal: u32) -> Self {
         let RangeMeta { keyspace, value_type, rules, gc_commit_ts, .. } = *meta;
         let at = WritePosition { commit_ts, ordinal };
-        Self { keyspace, value_type, rules, swept: gc_commit_ts.time, at }
+        Self { keyspace, value_type, rules, swept: gc_commit_ts.time, at, limits_sums: false }
     }
 
     /// Applies a log write whose id is new and whose key is in a range with this span.
@@ -166,13 +166,22 @@ impl MergeContext {
         deps: &Dependencies,
         staged: &mut Staged<'_>,
     ) -> Result<Logged, ApplyError> {
+        let overflow = WriteResult::Overflow { write: 0 };
         Ok(Ok(match self.merge(key, write, ttl_ms, deps, Cause::Written, staged)? {
+            Merged::Overflow => (overflow, Dependencies::default()),
             Merged::Full => return Ok(Err(Refusal::Full)),
             Merged::Mismatch { found, deps } => (WriteResult::Mismatch { found }, deps),
-            Merged::OutOfBounds { found, deps } => (WriteResult::OutOfBounds { found }, deps),
+            Merged::OutOfBounds { found, deps } => {
+                let found = self.reported(found);
+                (found.map_or(overflow, |found| WriteResult::OutOfBounds { found }), deps)
+            }
             Merged::Into(row) => match write.op.traits().returns {
                 Returns::Sum => {
-                    (WriteResult::Added { version: row.version, sum: row.sum }, row.deps)
+                    let version = row.version;
+                    match self.reported(row.sum) {
+                        Some(sum) => (WriteResult::Added { version, sum }, row.deps),
+                        None => (WriteResult::Written { version }, row.deps),
+                    }
                 }
                 // A client whose condition held has learnt the previous value.
                 Returns::Comparison => (WriteResult::Written { version: row.version }, row.deps),
@@ -185,6 +194,11 @@ impl MergeContext {
                 }
             },
         }))
+    }
+
+    /// A sum for the result of a write, if it fits. Results are stored, so an entry without a sum limit must clamp it.
+    fn reported(&self, sum: i128) -> Option<i64> {
+        if self.limits_sums { sum.try_into().ok() } else { Some(saturated(sum)) }
     }
 
     /// Folds a delta into the base.
@@ -286,6 +300,9 @@ impl MergeContext {
             Loaded::Full => return Ok(Merged::Full),
             Loaded::Previous { state, deps, lifetime } => (state, deps, lifetime),
         };
+        if self.limits_sums && state.content.overflows(write.op) {
+            return Ok(Merged::Overflow);
+        }
         // A replica that has read the row must drop its dependencies like one that has not (INV-9).
         let replaces = self.replaces_if_it_wins(write) && state.version < Some(write.time());
         let old_deps = old_deps.filter(|_| !replaces);

@@ -136,6 +136,7 @@ impl Range {
             extension::STEP,
             extension::CLAIM,
             extension::SPAN_REPORT,
+            extension::SUM_LIMIT,
         ];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();
@@ -374,7 +375,8 @@ impl Range {
         operation: &Operation,
         staged: &mut Staged<'_>,
     ) -> Result<Reply, ApplyError> {
-        let context = self.merge_context(commit_ts, ordinal);
+        let limits_sums = operation.limits_sums();
+        let context = MergeContext { limits_sums, ..self.merge_context(commit_ts, ordinal) };
         if matches!(operation.op, Op::Transact)
             && let Some(step) = operation.step()?
         {

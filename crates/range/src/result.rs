@@ -31,7 +31,8 @@ pub enum WriteResult {
     Added {
         /// The new version.
         version: WriteTime,
-        /// The new sum, clamped to 64 bits.
+        /// The new sum. With a [sum limit](crate::Extension::sum_limit), an add that leaves it beyond 64 bits
+        /// returns [`Self::Written`] instead. Without one, it is clamped.
         sum: i64,
     },
     /// A condition of a transaction did not hold.
@@ -48,6 +49,12 @@ pub enum WriteResult {
     },
     /// The state of a transaction in the range, after one of its steps.
     Vote(Vote),
+    /// An add would have moved a sum out of 64 bits, or has violated a bound of a sum that is beyond them. Unlike a
+    /// refusal this is stored, so that a late copy cannot take effect after the client has seen the error.
+    Overflow {
+        /// Its index among the writes of a transaction, otherwise 0.
+        write: u32,
+    },
 }
 
 /// The reason why an operation had no effect. The log alone decides this, so all replicas agree.

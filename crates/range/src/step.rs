@@ -165,6 +165,8 @@ pub enum Abort {
     TooManyRows,
     /// They have at least this many bytes, which is above [`SPAN_BYTES_MAX`](crate::SPAN_BYTES_MAX).
     TooManyBytes(u64),
+    /// This write would have moved a sum out of 64 bits.
+    Overflow(u32),
 }
 
 impl Step {
@@ -288,6 +290,7 @@ impl Prepare {
             Abort::Condition(index) => Abort::Condition(whole(&self.condition_indexes, index)),
             Abort::Bound(index) => Abort::Bound(whole(&self.write_indexes, index)),
             Abort::Full(index) => Abort::Full(whole(&self.write_indexes, index)),
+            Abort::Overflow(index) => Abort::Overflow(whole(&self.write_indexes, index)),
             other => other,
         }
     }

@@ -82,6 +82,7 @@ impl Transaction {
             Some(Abort::Condition(condition)) => {
                 return Ok(Ok((WriteResult::Failed { condition }, deps)));
             }
+            Some(Abort::Overflow(write)) => return Ok(Ok((WriteResult::Overflow { write }, deps))),
             Some(Abort::Full(_)) => return Ok(Err(Refusal::Full)),
             Some(_) => return Ok(Err(Refusal::InvalidOp)),
         }
@@ -118,7 +119,7 @@ impl Transaction {
         Ok(None)
     }
 
-    /// Checks types, conditions, bounds and room. If they pass, no write can fail until its key changes.
+    /// Checks types, conditions, bounds, sums and room. If they pass, no write can fail until its key changes.
     pub(crate) fn check(
         &self,
         context: MergeContext,
@@ -158,14 +159,14 @@ impl Transaction {
         {
             let (row, absent) = (context.peek(&write.key, staged)?, Content::Deleted);
             let content = row.as_deref().map_or(&absent, |row| &row.content);
-            if let Op::AddWithin { amount, least, most } = write.op {
+            if matches!(write.op, Op::AddWithin { .. }) {
                 checked.depend_on(row.as_deref(), value_type);
-                let sum = if let Content::Counter(sum) = *content { sum } else { 0 };
-                let bounds =
-                    least.map_or(i128::MIN, i128::from)..=most.map_or(i128::MAX, i128::from);
-                if !bounds.contains(&sum.wrapping_add(amount.into())) {
-                    return Ok(checked.aborted(Abort::Bound(index)));
-                }
+            }
+            if content.violates_bounds(&write.op) {
+                return Ok(checked.aborted(Abort::Bound(index)));
+            }
+            if context.limits_sums && content.overflows(&write.op) {
+                return Ok(checked.aborted(Abort::Overflow(index)));
             }
             if !content.has_room_for(value_type, &write.op, &write.removed_ids) {
                 return Ok(checked.aborted(Abort::Full(index)));

@@ -669,6 +669,7 @@ fn show_reply(reply: &Reply) -> String {
         }
         Ok(WriteResult::Edited { existed, .. }) => format!("edited: found {existed:?}"),
         Ok(WriteResult::Failed { condition }) => format!("failed at condition {condition}"),
+        Ok(WriteResult::Overflow { write }) => format!("overflow at write {write}"),
         Ok(WriteResult::Vote(vote)) => format!("{vote:?}"),
         Err(refusal) => format!("refused: {refusal:?}"),
     };

@@ -2,7 +2,6 @@
 //! are kept only as long as copies of them can arrive.
 
 use super::{MergeError, Outcome, State, Write, spend, takes_effect};
-use crate::value::saturated;
 use crate::{Content, Ids, Op, ValueType};
 
 pub(super) fn merge<I: Ids>(
@@ -17,12 +16,8 @@ pub(super) fn merge<I: Ids>(
             return Err(MergeError::Content(ValueType::Counter));
         }
     };
-    if let Op::AddWithin { amount, least, most } = write.op {
-        let after = sum.wrapping_add(i128::from(*amount));
-        let too_little = least.is_some_and(|least| after < i128::from(least));
-        if too_little || most.is_some_and(|most| after > i128::from(most)) {
-            return Ok(Outcome::OutOfBounds { found: saturated(sum) });
-        }
+    if state.content.violates_bounds(write.op) {
+        return Ok(Outcome::OutOfBounds { found: sum });
     }
     // An add removes no ids: counted adds cannot be subtracted, so adds that removed other adds would not
     // commute. A reset or a delete has a log position. If it lists adds that are not folded yet, they never

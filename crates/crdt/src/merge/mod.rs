@@ -55,7 +55,7 @@ pub enum Outcome {
     /// The sum would be out of bounds, and nothing changed.
     OutOfBounds {
         /// The sum found.
-        found: i64,
+        found: i128,
     },
 }
 

@@ -126,14 +126,18 @@ fn evaluate(
 }
 
 fn value_of(row: &v1::Row) -> Value {
-    match row.typed.as_ref().and_then(|typed| typed.value.as_ref()) {
-        None => Value::Register(Some(row.value.clone())),
-        Some(Typed::Counter(sum)) => Value::Counter(Some(*sum)),
+    let Some(v1::TypedValue { value, exact_counter }) = &row.typed else {
+        return Value::Register(Some(row.value.clone()));
+    };
+    match value {
+        Some(Typed::Counter(sum)) => {
+            Value::Counter(Some(exact_counter.parse().unwrap_or(i128::from(*sum))))
+        }
         Some(Typed::Flag(on)) => Value::Flag(*on),
         Some(Typed::Map(map)) => {
             Value::Map(map.fields.iter().map(|of| (of.field.clone(), of.value.clone())).collect())
         }
         // These types have no fields.
-        Some(Typed::Set(_) | Typed::Siblings(_)) => Value::Register(None),
+        Some(Typed::Set(_) | Typed::Siblings(_)) | None => Value::Register(None),
     }
 }

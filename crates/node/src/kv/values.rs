@@ -4,7 +4,7 @@
 //! back unchanged. This module limits its size.
 
 use bytes::Bytes;
-use latitude_range::{Cause, Change, Content, Sibling, Value, ValueType};
+use latitude_range::{Cause, Change, Content, Sibling, Value, ValueType, saturated};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, OperationId, OperationKind, Reason, Timestamp, WriteTime};
@@ -139,9 +139,16 @@ fn exists(value: &Value) -> bool {
 /// A register's bytes, or a value of any other type.
 fn to_wire(value: Value) -> (Option<Bytes>, Option<v1::TypedValue>) {
     use v1::typed_value::Value as Wire;
+    let mut exact_counter = String::new();
     let typed = match value {
         Value::Register(value) => return (value, None),
-        Value::Counter(sum) => Wire::Counter(sum.unwrap_or_default()),
+        Value::Counter(sum) => {
+            let sum = sum.unwrap_or_default();
+            if i64::try_from(sum).is_err() {
+                exact_counter = sum.to_string();
+            }
+            Wire::Counter(saturated(sum))
+        }
         Value::Set(elements) => Wire::Set(v1::Elements { elements }),
         Value::Map(fields) => {
             let field = |(field, value)| v1::Field { field, value };
@@ -159,7 +166,7 @@ fn to_wire(value: Value) -> (Option<Bytes>, Option<v1::TypedValue>) {
                 .collect(),
         }),
     };
-    (None, Some(v1::TypedValue { value: Some(typed), ..Default::default() }))
+    (None, Some(v1::TypedValue { value: Some(typed), exact_counter }))
 }
 
 /// Encodes the ids of the first [`CONTEXT_IDS_MAX`] siblings. The next read returns the rest.

@@ -109,7 +109,10 @@ fn version_of(done: &WriteResult) -> Option<v1::Version> {
         | WriteResult::Added { version, .. }
         | WriteResult::Edited { version, .. } => Some(version.to_wire()),
         WriteResult::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
-        WriteResult::OutOfBounds { .. } | WriteResult::Failed { .. } | WriteResult::Vote(_) => None,
+        WriteResult::OutOfBounds { .. }
+        | WriteResult::Failed { .. }
+        | WriteResult::Vote(_)
+        | WriteResult::Overflow { .. } => None,
     }
 }
 
@@ -130,12 +133,13 @@ fn result_of(op: &Op, done: &WriteResult, lock_time: Duration) -> v1::reply::Res
             let (applied, sum) = match done {
                 WriteResult::OutOfBounds { found } => (false, Some(*found)),
                 WriteResult::Added { sum, .. } => (true, Some(*sum)),
-                // A local write does not know the sum.
+                // A local write does not know the sum, and a sum beyond 64 bits is omitted.
                 WriteResult::Written { .. }
                 | WriteResult::Mismatch { .. }
                 | WriteResult::Edited { .. }
                 | WriteResult::Failed { .. }
                 | WriteResult::Vote(_) => (true, None),
+                WriteResult::Overflow { .. } => (false, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
         }

@@ -72,6 +72,12 @@ fn the_layout_of_a_claim_never_changes() {
 }
 
 #[test]
+fn the_layouts_of_a_sum_limit_and_of_its_result_never_change() {
+    assert_eq!(hex_of(&Extension::sum_limit()), "1900");
+    assert_eq!(hex_of(&WriteResult::Overflow { write: 3 }), "0703");
+}
+
+#[test]
 fn the_layout_of_a_fingerprint_never_changes() {
     assert_eq!(hex_of(&Extension::fingerprint(0x1122_3344_5566_7788)), "13081122334455667788");
 }

@@ -4,6 +4,7 @@ mod early_finish;
 mod history;
 mod layout;
 mod locks;
+mod overflow;
 mod spans;
 mod store;
 mod walks;

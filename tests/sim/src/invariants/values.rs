@@ -339,6 +339,9 @@ impl Values {
         if let Some(condition) = failed {
             return *done == WriteResult::Failed { condition: condition as u32 };
         }
+        if let WriteResult::Overflow { write } = *done {
+            return matches!(transaction.writes[write as usize].op, Op::Add { .. });
+        }
         for part in &transaction.writes {
             self.key(&part.key, meta).write(&steps::log_write(id, at, part));
         }

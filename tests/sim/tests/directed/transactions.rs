@@ -4,6 +4,7 @@ mod conditions;
 mod cuts;
 mod folds;
 mod hot_counter;
+mod overflow;
 mod retries;
 mod room;
 mod spans;

@@ -70,6 +70,7 @@ impl Serving<'_> {
         let write = self.accept_write(OperationKind::Log).await?;
         check_unanswered(write.id)?;
         (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());
+        operation.extensions.extend(self.sum_limit());
         let walk = self.walk_long_spans().await?;
         // A walk must not use up the time that a step may wait for locks and folds.
         let started = if walk.is_some() { Instant::now() } else { self.started };

@@ -173,6 +173,7 @@ impl Serving<'_> {
         let lock_time = self.lock_time(op)?;
         let done = reply.result.map_err(Refusal::into_error)?;
         self.check_added_condition(&done)?;
+        self.check_overflow(&done)?;
         let result = result_of(op, &done, lock_time);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.
@@ -222,6 +223,7 @@ impl Serving<'_> {
     /// none, because only nodes write to it.
     fn log_extensions(&self) -> Vec<Extension> {
         let mut extensions = self.request.operation.extensions();
+        extensions.extend(self.sum_limit());
         if self.handle.id() != RangeId::META {
             extensions.extend(self.request.fingerprint.map(Extension::fingerprint));
         }
