@@ -33,7 +33,8 @@ services:
     command: start --region ap --advertise ap:7400
     ports: ["127.0.0.1:7403:7400"]
     volumes: ["ap:/var/lib/latitude"]
-  # Runs at every `up`. It changes nothing in a cluster that is already initialized.
+  # Runs at every `up`. It changes nothing in a cluster that is already initialized, also if a node has lost its
+  # volume. That node waits for `latitude admin node forget`.
   init:
     <<: *image
     command: init --to eu:7400 --wait 5m

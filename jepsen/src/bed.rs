@@ -113,6 +113,8 @@ impl Bed {
         let builder = ClusterBuilder::new(&binary, &spec.dir)
             .nodes_in(&of_nodes)
             .detours(&spec.detours.to_string())
+            // A node with an empty store has really lost its disk. Older releases ignore the variable.
+            .env("LATITUDE_REPLACE_STORE", "true")
             .flags(spec.flags)
             .wan(RoundTrips::published());
         let builder = match &spec.hosts {

@@ -57,8 +57,7 @@ class Cluster:
     def start(self, node_id: int) -> None:
         address, store = f"127.0.0.1:{self.port + node_id}", self.directory / f"n{node_id}"
         command = [self.program, "start", f"--listen={address}", f"--store={store}", f"--region=r{min(node_id, 3)}"]
-        if node_id > 1:
-            command.append(f"--join={self.nodes[1].address}")
+        command.append(f"--join=127.0.0.1:{self.port + 1}")
         log = store.with_suffix(".log")
         with log.open("wb") as output:
             process = subprocess.Popen(command + SETTINGS, stdout=output, stderr=output, env=ENVIRONMENT)
@@ -69,6 +68,10 @@ class Cluster:
             if process.poll() is not None or time.monotonic() > deadline:
                 raise StepFailed(f"n{node_id} has not started: {log.read_text()}")
             time.sleep(0.1)
+        if node_id == 1:
+            subprocess.run(
+                [self.program, "init", f"--to={address}"], stdout=subprocess.DEVNULL, env=ENVIRONMENT, check=True
+            )
         self.run("scan -n 1", node_id=node_id)
 
     def decommission(self, node_id: int) -> None:

@@ -38,6 +38,18 @@ impl Single {
         Ok(Self { process: Process::spawn(&start, &log)?, address, log })
     }
 
+    /// Starts a node with only itself in `--join`, and initializes a cluster that other nodes can join.
+    ///
+    /// # Errors
+    /// If the program cannot be started, or the initialization fails.
+    pub async fn found(store: &Path, address: SocketAddr, flags: &[&str]) -> Result<Self> {
+        let join = format!("--join={address}");
+        let node = Self::start(store, address, &[flags, &[&join]].concat())?;
+        let admin = node.client().admin();
+        eventually("the cluster is initialized", async || Ok(admin.init(None).await?)).await?;
+        Ok(node)
+    }
+
     /// The node's address.
     pub fn address(&self) -> SocketAddr {
         self.address

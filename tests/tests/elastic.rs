@@ -18,12 +18,8 @@ const FLAGS: [&str; 4] = ["--round-trip-max", "20ms", "--replace-after", "3s"];
 
 fn start(dir: &Path, store: &str, at: SocketAddr, join: &[SocketAddr]) -> Result<Single> {
     let join: Vec<_> = join.iter().map(SocketAddr::to_string).collect();
-    let join = join.join(",");
-    let mut flags = FLAGS.to_vec();
-    if !join.is_empty() {
-        flags.extend(["--join", &join]);
-    }
-    Single::start(&dir.join(store), at, &flags)
+    let join = format!("--join={}", join.join(","));
+    Single::start(&dir.join(store), at, &[&FLAGS[..], &[&join, "--replace-store"]].concat())
 }
 
 fn client(of: &[SocketAddr]) -> Client {
@@ -41,14 +37,13 @@ async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
 }
 
 /// One node becomes three. The first loses its disk and restarts with an empty one, and replaces its old self
-/// automatically. Then all restart at other addresses, and a fourth node replaces one that leaves.
+/// because of `--replace-store`. Then all restart at other addresses, and a fourth node replaces one that leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_heals_moves_and_decommissions_a_node() -> Result<()> {
     let dir = RunDir::new("elastic")?;
     let free = || Single::free_address();
     let at = [free()?, free()?, free()?];
-    let first = start(dir.path(), "n1", at[0], &[])?;
-    first.serves().await?;
+    let first = Single::found(&dir.path().join("n1"), at[0], &FLAGS).await?;
     let strict = |client: &Client| client.keyspace("default").with_level(Level::Strict);
     strict(&first.client()).put("k", "of the first node").await?;
     let second = start(dir.path(), "n2", at[1], &at)?;
@@ -128,8 +123,7 @@ impl Absent {
     async fn new(name: &str) -> Result<Self> {
         let dir = RunDir::new(name)?;
         let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
-        let first = start(dir.path(), "n1", at[0], &[])?;
-        first.serves().await?;
+        let first = Single::found(&dir.path().join("n1"), at[0], &FLAGS).await?;
         let second = start(dir.path(), "n2", at[1], &at)?;
         let third = start(dir.path(), "n3", at[2], &at)?;
         let client = client(&at[..2]);

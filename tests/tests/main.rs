@@ -11,6 +11,7 @@ mod console;
 mod copies;
 mod damaged_tables;
 mod elastic;
+mod empty_stores;
 mod encryption;
 mod exactly_once;
 mod files;

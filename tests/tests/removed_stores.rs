@@ -113,11 +113,10 @@ async fn a_member_leaves_its_quorums_and_keeps_only_last_copies_open() -> Result
     ensure!(node.terminate(TIMEOUT).await?.success());
 
     // An empty store at the same address must not make the cluster forget the node with the only replica.
-    node.start().await?;
-    eventually("the planner keeps the old node", async || {
-        ensure!(
-            nodes.iter().any(|node| node.log_tail(100).contains("no quorum without the old store"))
-        );
+    node.restart_with(&["--replace-store"], TIMEOUT).await?;
+    eventually("the cluster keeps the old node", async || {
+        let why = client.status_of(&node.address().to_string()).await?.not_serving;
+        ensure!(why.contains("cannot replace n3") && why.contains("no quorum without n3"), "{why}");
         Ok(())
     })
     .await?;

@@ -44,8 +44,7 @@ async fn one_node_and_two_that_join_at_once_are_three() -> Result<()> {
     let dir = RunDir::new("alone-then-three")?;
     let addresses: Vec<SocketAddr> =
         (0..3).map(|_| Single::free_address()).collect::<Result<_>>()?;
-    let first = Single::start(&dir.path().join("n1"), addresses[0], &[])?;
-    first.serves().await?;
+    let first = Single::found(&dir.path().join("n1"), addresses[0], &[]).await?;
     first.client().keyspace("default").with_level(Level::Strict).put("mine", "precious").await?;
     let join = addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
     let joins = |at: usize| {

@@ -10,6 +10,7 @@ use latitude_testbed::Node;
 use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::single::Single;
 use latitude_tests::{Fixture, eventually};
+use latitude_types::ClusterId;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
@@ -164,7 +165,7 @@ async fn a_node_whose_store_is_not_its_own_or_is_damaged_is_not_the_node_it_was(
 
     let swapped = Swapped::take_away(node).await?;
     fs::create_dir(node.store())?;
-    an_empty_store_is_a_new_node(&fixture, node, number, &keyspace).await?;
+    an_empty_store_is_kept_out(&fixture, node, number, &keyspace).await?;
     swapped.put_back().await?;
 
     node.restart(TIMEOUT).await?;
@@ -197,36 +198,28 @@ async fn a_foreign_store_is_kept_out(
 ) -> Result<()> {
     let cluster = status(fixture, fixture.cluster().node(0)).await?.cluster_id;
     node.start().await?;
-    // Either side may report it. At least one must, with the names of both clusters.
-    eventually("a node reports that the store is of another cluster", async || {
-        let logs: String =
-            fixture.cluster().nodes().iter().map(|node| node.log_tail(500)).collect();
-        ensure!(logs.contains("this is cluster"), "{logs}");
-        Ok(())
-    })
-    .await?;
-    if node.pid().await.is_some() {
-        ensure!(status(fixture, node).await?.cluster_id != cluster, "it was let in");
-    }
+    ensure!(!node.ended(TIMEOUT).await?.success(), "it ended without an error");
+    let (log, cluster) = (node.log_tail(500), ClusterId(cluster[..].try_into()?));
+    ensure!(log.contains(&format!("belongs to n{number} of cluster {cluster}")), "{log}");
     not_live(fixture, number).await?;
     keyspace.put("k", "v").await?;
     Ok(())
 }
 
-async fn an_empty_store_is_a_new_node(
+async fn an_empty_store_is_kept_out(
     fixture: &Fixture,
     node: &Node,
     number: u32,
     keyspace: &Keyspace,
 ) -> Result<()> {
     node.restart(TIMEOUT).await?;
-    let new = eventually("the node with the empty store is in the cluster", async || {
+    let new = eventually("the node with the empty store waits", async || {
         let status = status(fixture, node).await?;
-        ensure!(status.node != 0, "not yet");
+        ensure!(status.not_serving.contains(&format!("belongs to n{number}.")), "{status:?}");
         Ok(status)
     })
     .await?;
-    ensure!(new.node != number, "it came back as the node whose store is gone");
+    ensure!(new.node == 0, "it came back as n{}", new.node);
     ensure!(new.replicas == 0, "it holds {} replicas of the node it replaced", new.replicas);
     not_live(fixture, number).await?;
     keyspace.put("k", "v").await?;

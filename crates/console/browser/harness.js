@@ -3,6 +3,7 @@
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -109,6 +110,15 @@ export function playground() {
   });
 }
 
+/** An address that was free a moment ago. */
+async function freeAddress() {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address();
+  await once(server.close(), "close");
+  return `127.0.0.1:${port}`;
+}
+
 /** One node without TLS. */
 export const oneNode = (settings) => threeNodes({ settings, regions: ["eu"] });
 
@@ -120,21 +130,24 @@ export function threeNodes({ tls = false, settings = [], regions = ["eu", "us", 
         await cluster.exec(["certs", ...line.split(" ")]);
       cluster.flags = ["--ca", "certs/ca.crt", "--cert", "certs/client.root.crt"];
     }
+    const first = await freeAddress();
     cluster.add = async (region) => {
-      const joins = cluster.nodes.slice(0, 1).flatMap(({ address }) => ["--join", address]);
+      const isFirst = cluster.nodes.length === 0;
       const flags = [
         "--store",
         `store${cluster.nodes.length}`,
         "--region",
         region,
         "--listen",
-        "127.0.0.1:0",
-        ...joins,
+        isFirst ? first : "127.0.0.1:0",
+        "--join",
+        first,
         ...settings,
       ];
       const child = cluster.spawn(["start", ...flags, ...(tls ? ["--certs", "node"] : [])]);
       const [, url, address] = await child.find(/the console is at (https?:\/\/(\S+)\/console)/);
       cluster.nodes.push({ region, address, url, pid: child.pid });
+      if (isFirst) await cluster.run("init");
       await cluster.run("admin status --wait 2m", { node: cluster.nodes.at(-1) });
       return cluster.nodes.at(-1);
     };

@@ -32,7 +32,7 @@ use crate::cluster::incarnations::{History, Incarnations, REPLACE_STORE};
 use crate::cluster::leases::{Leases, Promise};
 use crate::cluster::startup::AfterJoin;
 use crate::cluster::{Cluster, stored_directory, wall_clock};
-use crate::control::bootstrap::Bootstrap;
+use crate::control::bootstrap::{self, Bootstrap};
 use crate::control::recovery::Recovery;
 use crate::control::{Control, balancer};
 use crate::host::adversary::DelayedApply;
@@ -74,6 +74,9 @@ pub enum StartError {
     /// The node's identity in the store is invalid.
     #[error("{0}")]
     Identity(String),
+    /// The node has other members, but no join list.
+    #[error("{0}")]
+    JoinMissing(String),
     /// The listen address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -145,6 +148,8 @@ impl Node {
             config.max_clock_offset,
         );
         persist_start(&*engine, &committer, &identity, &history, &promise).await?;
+        // Not earlier: closing the store could hide damage that is not recorded yet.
+        bootstrap::check_start(&config, &identity, &*engine).map_err(StartError::JoinMissing)?;
         let incarnations = Incarnations::new(history, Arc::clone(&engine), committer.clone())?;
         let clock = Clock::new(hybrid, Arc::clone(&engine), committer.clone());
         let leases = Leases::new(promise, silent_until, physical, clock.clone());
@@ -322,6 +327,9 @@ async fn persist_start(
 async fn start_up(services: Arc<Services>, kv: Arc<AfterJoin<Kv>>) {
     let Services { host, cluster, bootstrap, recovery, .. } = &*services;
     recovery.wait().await;
+    if let Err(reason) = bootstrap::check_store(cluster).await {
+        return host.tasks.fail(reason);
+    }
     wall_clock::settle(cluster).await;
     if !host.clock.begin().await {
         // The store has failed. The task that watches it stops the node.

@@ -450,7 +450,7 @@ impl Cluster {
 
     fn join_list(&self, node: u32) -> Vec<String> {
         if node == 1 && self.layout.founded_by_one {
-            Vec::new()
+            vec![address_of(node)]
         } else if self.layout.joins_by_one_name {
             let hosts: Vec<_> =
                 (1..=self.layout.nodes).map(|node| format!("node-{node}")).collect();
@@ -482,6 +482,7 @@ impl Cluster {
                 listen: format!("{host}:{PORT}"),
                 advertise: None,
                 join: self.join_list(node),
+                replace_store: false,
                 settings: self.layout.settings(),
                 read_mode: self.layout.read_mode,
                 max_clock_offset: MAX_CLOCK_OFFSET_DEFAULT,

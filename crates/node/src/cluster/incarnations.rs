@@ -54,9 +54,10 @@ const SEED_SALT: u64 = 0x006c_6976_6573;
 const STORE_REFUSED: &str = "store refused: ";
 
 /// The remedy for a store that is damaged as a whole. Its stream may have gaps, so the node cannot keep its id.
-pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and start it at the same address with an \
-    empty store and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last \
-    copy of a range. If no other node has its ranges, use `latitude salvage` or `latitude recover`";
+pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and start it with an empty store and \
+    --join. Then run `latitude admin node forget` for the old node, which discards the causal and eventual writes that \
+    only it has. Keep the old store until `latitude admin status` reports healthy: it may hold the last copy of a \
+    range. If no other node has its ranges, use `latitude salvage` or `latitude recover`";
 
 /// Separates the refusing peer from its reason.
 const REASON_SEPARATOR: &str = " reports: ";

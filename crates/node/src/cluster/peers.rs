@@ -93,6 +93,8 @@ pub(crate) struct PeerState {
     pub(crate) starts: u32,
     /// A connection attempt has failed since its last reply. Behind a proxy, a stopped node shows only in this way.
     pub(crate) is_disconnected: bool,
+    /// The last connection attempt found a node with an empty store at its address.
+    pub(crate) has_empty_store: bool,
     /// The newest commit timestamp that it is known to have, from a ping in either direction.
     newest_commit: Timestamp,
     /// The time of its last reply to a ping.
@@ -343,7 +345,7 @@ impl Peers {
     fn on_reply(&self, node: NodeId) {
         self.update_state(node, |state| {
             (state.last_reply, state.is_refused) = (Some(Instant::now()), false);
-            state.is_disconnected = false;
+            (state.is_disconnected, state.has_empty_store) = (false, false);
         });
     }
 

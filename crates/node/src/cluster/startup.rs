@@ -26,6 +26,8 @@ pub(crate) enum StartupPhase {
     WaitingForClock(String),
     /// Looking for a cluster through the join list.
     Joining,
+    /// Waiting until a cluster admits this node, with the reason for its refusal.
+    NotAdmitted(String),
     /// Creating a new cluster.
     Founding,
     /// Loading the directory after joining.
@@ -41,7 +43,7 @@ impl StartupPhase {
                 "the node was started with --recover, so it serves nothing: run `latitude recover plan` and \
                  `latitude recover apply`, or restart it without that flag"
             }
-            Self::WaitingForClock(why) => why,
+            Self::WaitingForClock(why) | Self::NotAdmitted(why) => why,
             Self::Joining => "the node is starting: it is looking for its cluster",
             Self::Founding => "the node is starting: it is creating a cluster",
             Self::LoadingDirectory => {

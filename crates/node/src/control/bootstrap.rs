@@ -4,10 +4,17 @@
 //! requests admission from the nodes of its join list ([`join`], [`admission`]). Each way ends in
 //! [`Bootstrap::become_member`]. The node waits for that with [`Bootstrap::membership`], and then builds the
 //! layers that need a node id.
+//!
+//! A store may be empty only because its volume is missing. [`single`], [`callers`] and [`foreign`] prevent a
+//! second cluster then, and [`predecessor`] keeps the missing store a member.
 
 mod admission;
+mod callers;
+mod foreign;
 mod found;
 mod join;
+mod predecessor;
+mod single;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +25,10 @@ use latitude_types::{Error, NodeId, Reason, StoreId};
 use tokio::sync::SetOnce;
 
 pub(crate) use self::admission::admit;
+use self::callers::Callers;
+pub(crate) use self::foreign::check_store;
 pub(crate) use self::found::{adopt, init};
+pub(crate) use self::single::check_start;
 use crate::cluster::Cluster;
 use crate::cluster::identity::Membership;
 use crate::cluster::peers::address_from;
@@ -40,6 +50,7 @@ pub(crate) struct Bootstrap {
     membership: SetOnce<Membership>,
     /// Held while this node founds a cluster.
     founding: tokio::sync::Mutex<()>,
+    callers: Callers,
 }
 
 impl Bootstrap {
@@ -50,6 +61,7 @@ impl Bootstrap {
             kv: Arc::clone(kv),
             membership: SetOnce::new(),
             founding: tokio::sync::Mutex::default(),
+            callers: Callers::default(),
         }
     }
 
@@ -79,6 +91,15 @@ impl Bootstrap {
     /// Resolves once the store has a membership.
     pub(crate) async fn membership(&self) -> &Membership {
         self.membership.wait().await
+    }
+
+    /// Refuses a peer's connection while the store belongs to no cluster.
+    pub(crate) fn check_has_cluster(&self, greeting: &pb::Greeting) -> Result<(), Error> {
+        if self.cluster.identity.lock().membership.is_some() {
+            return Ok(());
+        }
+        self.callers.record(greeting);
+        Err(Error::new(Reason::NotInitialized, "the node at this address has an empty store"))
     }
 
     /// Persists a membership and waits until the node serves. Repeating it with the same membership changes nothing.

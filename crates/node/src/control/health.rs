@@ -108,7 +108,10 @@ async fn survey(control: &Control) -> rule::Findings {
         }
     }
     await_directories(replicas, &mut survey, begun, required.due).await;
-    survey.evaluate(&replicas.cluster.catalog.current())
+    let mut findings = survey.evaluate(&replicas.cluster.catalog.current());
+    let has_empty_store = |node: &&NodeId| replicas.cluster.peers.state(**node).has_empty_store;
+    findings.with_empty_store = findings.lost.iter().filter(has_empty_store).copied().collect();
+    findings
 }
 
 /// Records the newest version of the directory in these reports, and returns the one that every node must have.

@@ -14,17 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{Directory, LEVEL_MIN, NodeRecord, Placement, RangeRecord};
+use latitude_directory::{Directory, LEVEL_MIN, Placement, RangeRecord};
 use latitude_placement::plan::{Action, Blocked, Limits, Plan, Proposal};
 use latitude_placement::{Replicas, plan};
-use latitude_types::{Error, NodeId, RangeId, Reason};
+use latitude_types::{Error, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use self::departures::Departures;
 use self::view::cluster;
 use super::{Control, upgrade};
-use crate::cluster::Cluster;
-use crate::control::health::range_that_needs;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, MoveCause};
 use crate::host::Host;
@@ -33,9 +31,6 @@ use crate::kv::{Kv, meta};
 pub(crate) const PLAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while ranges lack replicas. Only a few changes start in each round.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
-/// An unreachable node is lost after this time if another store has taken its address. A shorter
-/// `replace_after` overrides it.
-const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Plans until the node stops.
 pub(crate) async fn run(control: Arc<Control>) {
@@ -127,41 +122,15 @@ async fn update_records(
     }
     move_history::update(kv, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
-    for node in directory.nodes() {
-        let changed = if node.state.is_leaving() {
-            match node.retire(directory) {
-                Ok(gone) if departures.is_due(kv, node.id).await => Some(gone),
-                _ => None,
-            }
-        } else if let Some(other) = replaced_by(&kv.cluster, directory, node) {
-            // The old store may only be unmounted, and a forgotten node can never bring the range back.
-            if let Some(range) = range_that_needs(control, directory, node.id) {
-                tracing::warn!(node = %node.id, by = %other, %range, "another store has taken a node's address, but a range has no quorum without the old store: put it back, or drop or recover the range");
-                continue;
-            }
-            tracing::warn!(node = %node.id, by = %other, "forgetting a lost node: a node with another store has taken its address");
-            Some(node.forget())
-        } else {
-            None
-        };
-        if let Some(changed) = changed {
-            meta::replace(kv, Some(node), &changed).await?;
+    for node in directory.nodes().filter(|node| node.state.is_leaving()) {
+        if let Ok(gone) = node.retire(directory)
+            && departures.is_due(kv, node.id).await
+        {
+            meta::replace(kv, Some(node), &gone).await?;
             tracing::info!(node = %node.id, "the node has left the cluster");
         }
     }
     Ok(())
-}
-
-/// The node with another store that has taken an unreachable node's address. The old store is then lost.
-fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
-    let lost_after = LOST_AFTER.min(cluster.host.settings.replace_after.get());
-    if cluster.is_live(node.id) || !cluster.is_lost(node.id, lost_after) {
-        return None;
-    }
-    let takes_over = |other: &&NodeRecord| {
-        other.id > node.id && other.address == node.address && cluster.is_live(other.id)
-    };
-    directory.nodes().find(takes_over).map(|other| other.id)
 }
 
 /// Writes the proposals concurrently, so that they share round trips and versions of the directory.

@@ -20,8 +20,10 @@ pub struct NodeConfig {
     pub listen: String,
     /// The address for peers and clients. Defaults to the listen address.
     pub advertise: Option<Address>,
-    /// The addresses of nodes to join. If empty, the node forms its own cluster.
+    /// The addresses of nodes to join. If empty, the node forms its own cluster, and admits no other node.
     pub join: Vec<String>,
+    /// Whether the node, if its store is empty, forgets an unreachable member that has its address.
+    pub replace_store: bool,
     /// The nodes that may relay a broken link. Must be the same on every node.
     pub detours: Detours,
     /// Whether the HTTP API serves other machines and proxies without TLS.

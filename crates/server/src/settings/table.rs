@@ -44,8 +44,14 @@ settings! {
         /// The nodes of the cluster to join; comma-separated or repeated. The list may include this node
         ///
         /// With --join, a new cluster waits until you run `latitude init` once. Without it, the node forms a cluster
-        /// of one node.
+        /// of one node: it admits no other node, and does not start if its cluster has other members.
         join: Vec<Address> { value: "ADDR", default: "" => Vec::new() }
+
+        /// With an empty store: forget the member that had this address, once it has been unreachable for 30 s
+        ///
+        /// That discards the causal and eventual writes that only its store has. So set this only if the node cannot
+        /// start without its volume. Otherwise the node waits for `latitude admin node forget`.
+        replace_store: bool { value: "BOOL", default: "false" }
 
         /// The nodes that may carry the traffic of a broken link between two others
         ///

@@ -32,7 +32,8 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job's pod is immutable, so a changed pod needs a new name. A second `init` changes nothing.
+  # A Job's pod is immutable, so a changed pod needs a new name. A second `init` changes nothing, also if its
+  # node has lost its disk.
   name: {{ .Release.Name }}-init-{{ sha256sum $pod | trunc 6 }}
   labels:
     {{- include "latitude.labels" . | nindent 4 }}

@@ -58,6 +58,9 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            # A pod never starts without its volume, so an empty one is a new disk. Release 0.6.0 would reject the flag.
+            - name: LATITUDE_REPLACE_STORE
+              value: "true"
           ports:
             - { name: grpc, containerPort: 7400 }
           # The kubelet's gRPC probes do not support TLS. Its HTTPS probes do, and these paths need no login.

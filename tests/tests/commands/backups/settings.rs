@@ -39,6 +39,8 @@ async fn a_keyspace_above_its_size_limit_is_restored_whole_and_keeps_the_limit()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_region_stops_a_restore_only_if_a_placement_needs_it() -> Result<()> {
     with_node("restore-retired", async |cli, node| {
+        node.process().kill9().await?;
+        *node = Single::found(&cli.dir.join("store"), node.address(), &[]).await?;
         let flags = ["--region", "ap", "--join", &node.address().to_string()];
         let _retiring = Single::start(&cli.dir.join("ap"), Single::free_address()?, &flags)?;
         eventually("the region has a node", async || {

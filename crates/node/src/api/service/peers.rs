@@ -28,10 +28,11 @@ impl Peer for Services {
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let connection = connection(&request)?.clone();
         let mut incoming = request.into_inner();
-        let control = self.control.get().map_err(status)?;
         let hello =
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let greeting = hello.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
+        self.bootstrap.check_has_cluster(&greeting).map_err(status)?;
+        let control = self.control.get().map_err(status)?;
         let from = check_greeting(&self.cluster, &greeting)?;
         let met = self.cluster.incarnations.on_greeting(from, &greeting).await;
         met.map_err(Status::permission_denied)?;

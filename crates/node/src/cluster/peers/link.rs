@@ -360,6 +360,7 @@ impl Peers {
         if route.relay.is_none() && !route.retired.is_cancelled() {
             self.update_state(node, |state| {
                 state.is_disconnected |= status.is_some();
+                state.has_empty_store = status.is_some_and(shows_empty_store);
                 state.is_refused |= status.is_some_and(|status| shows_end(class, status));
             });
             self.not_reached(node);
@@ -422,6 +423,11 @@ fn path_changed(node: NodeId) -> TransportError {
 fn shows_end(class: pb::Class, status: &tonic::Status) -> bool {
     nothing_listens(status)
         || (class == pb::Class::Heartbeat && status.code() != tonic::Code::PermissionDenied)
+}
+
+/// Whether a node that belongs to no cluster has refused a connection.
+fn shows_empty_store(status: &tonic::Status) -> bool {
+    latitude_rpc::error_from_status(status).reason == latitude_types::Reason::NotInitialized
 }
 
 /// Whether a call failed because nothing listens at the address.

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use latitude_directory::{
-    Change, Counter, Directory, LEVEL, NodeRecord, NodeState, RangeRecord, key as directory_key,
+    Change, Counter, Directory, NodeRecord, NodeState, RangeRecord, key as directory_key,
 };
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
 use tokio::time::Instant;
 
-use super::{ADMISSION_TIMEOUT, parse_id, record_of};
+use super::{ADMISSION_TIMEOUT, parse_id, predecessor, record_of, single};
 use crate::cluster::identity::Membership;
-use crate::cluster::{incarnations, outdated};
+use crate::cluster::{incarnations, outdated, status};
 use crate::kv::{Kv, meta};
 
 /// Admits a node to this node's cluster.
@@ -32,11 +32,13 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
     let id = match founder.or_else(|| known(&directory)) {
         Some(id) => id,
         None => {
-            let id = assign_node_id(kv, store, deadline).await?;
-            if request.feature_level < LEVEL {
-                // The first check may have used a stale directory, or one of a founding in progress.
-                check_level(&*meta::newest(&kv.replicas, deadline).await?, request.feature_level)?;
+            single::check_admission(&kv.host, &identity.address)?;
+            // The directory above may be stale, or that of a founding in progress.
+            check_level(&*meta::newest(&kv.replicas, deadline).await?, request.feature_level)?;
+            if let Some(old) = predecessor::find(&status::node_statuses(&kv.cluster), identity) {
+                return Err(predecessor::refusal(old));
             }
+            let id = assign_node_id(kv, store, deadline).await?;
             meta::insert(kv, &record_of(id, identity)?, deadline).await?;
             id
         }

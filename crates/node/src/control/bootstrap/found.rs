@@ -25,8 +25,9 @@ use latitude_types::{
     StoreId,
 };
 use rand::Rng;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::callers::CALLED_WITHIN;
 use super::{Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id, record_of};
 use crate::cluster::discovery::{self, cause_of, identify};
 use crate::cluster::identity::{Membership, Plan};
@@ -138,6 +139,9 @@ pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> 
         ));
     }
     let id = ClusterId(parse_id(&request.cluster_id, "a cluster id")?);
+    if let Some(caller) = bootstrap.callers.recent().filter(|caller| caller.cluster != id) {
+        return Err(caller.refusal());
+    }
     let membership = Membership {
         cluster: ClusterIdentity { id, incarnation: request.cluster_incarnation },
         node: NodeId(request.node),
@@ -191,7 +195,10 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
                 if let Some(membership) = adopted(bootstrap, &identity.cluster_id, deadline).await {
                     return Ok(Founder::Adopter(membership));
                 }
-                let message = format!("the node at {address} already belongs to a cluster");
+                let message = format!(
+                    "the node at {address} already belongs to a cluster, so this node creates none: \
+                     `latitude admin status` against this node shows why it has not joined"
+                );
                 return Err(Error::new(Reason::AlreadyInitialized, message));
             }
             check_release(cluster, &address, &identity)
@@ -200,6 +207,15 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
                 found.push((address, identity));
             }
         }
+    }
+    if found.len() == 1 && !entries.is_empty() {
+        // The list names only this node, so only a call can reveal a cluster. A script may run `init` at every start.
+        sleep_until(cluster.host.started + CALLED_WITHIN).await;
+    }
+    if let Some(caller) = bootstrap.callers.recent() {
+        // The caller may be a founder of a concurrent `init`.
+        let membership = adopted(bootstrap, &caller.cluster.0, deadline).await;
+        return membership.map(Founder::Adopter).ok_or_else(|| caller.refusal());
     }
     // The order of the join list may differ between nodes. The order of addresses does not.
     found.sort_by(|(_, a), (_, b)| a.address.cmp(&b.address));

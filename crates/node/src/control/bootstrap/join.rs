@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use latitude_rpc::error_from_status;
 use latitude_rpc::pb::peer as pb;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
-use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId};
+use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId, Reason};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ADMISSION_TIMEOUT, Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id};
+use super::{
+    ADMISSION_TIMEOUT, Bootstrap, RETRY_INTERVAL, decode_node, decode_range, parse_id, predecessor,
+};
 use crate::cluster::discovery::{cause_of, identify};
 use crate::cluster::identity::Membership;
 use crate::cluster::join_list::{self, Seed};
@@ -23,9 +26,9 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
-        let mut found_cluster = false;
+        let mut phase = None;
         for entry in &bootstrap.host.config.join {
-            let failed = try_entry(&bootstrap, entry, &mut found_cluster).await;
+            let failed = try_entry(&bootstrap, entry, &mut phase).await;
             if bootstrap.membership.initialized() {
                 return;
             }
@@ -42,7 +45,9 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
             }
         }
         // If no node is in a cluster, an operator must run `latitude init`.
-        bootstrap.cluster.phase.send_replace(found_cluster.then_some(StartupPhase::Joining));
+        let called =
+            || Some(StartupPhase::NotAdmitted(bootstrap.callers.recent()?.refusal().message));
+        bootstrap.cluster.phase.send_replace(phase.or_else(called));
         tokio::select! {
             biased;
             _ = bootstrap.membership() => return,
@@ -52,10 +57,11 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
 }
 
 /// Tries each address of an entry until this node is a member. Returns the addresses that failed, with their errors.
+/// Sets `phase` if an address leads to a cluster.
 async fn try_entry(
     bootstrap: &Bootstrap,
     entry: &str,
-    found_cluster: &mut bool,
+    phase: &mut Option<StartupPhase>,
 ) -> Vec<(String, String)> {
     let seeds = match join_list::seeds(&bootstrap.host, entry).await {
         Ok(seeds) => seeds,
@@ -74,12 +80,17 @@ async fn try_entry(
             // That node also waits for `init`. It may be this node.
             Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
             Ok(identity) => {
-                *found_cluster = true;
+                phase.get_or_insert(StartupPhase::Joining);
                 wall_clock::join(&bootstrap.host, &identity);
-                match super::found::check_release(&bootstrap.cluster, seed, &identity) {
+                let joined = match super::found::check_release(&bootstrap.cluster, seed, &identity)
+                {
                     Ok(()) => join_through(bootstrap, seed).await,
-                    refused => refused,
+                    Err(message) => Err(Error::new(Reason::NotEnabled, message)),
+                };
+                if let Some(refusal) = joined.as_ref().err().filter(|error| is_refusal(error)) {
+                    *phase = Some(StartupPhase::NotAdmitted(refusal.message.clone()));
                 }
+                joined.map_err(|error| error.message)
             }
             Err(error) => Err(error),
         };
@@ -93,18 +104,31 @@ async fn try_entry(
 }
 
 /// Requests admission from the node at `seed`, and persists the membership.
-async fn join_through(bootstrap: &Bootstrap, seed: &Seed) -> Result<(), String> {
-    let mut client = PeerClient::new(seed.channel(&bootstrap.host)?);
-    let request = client.join(pb::JoinRequest {
-        who: Some(identify(&bootstrap.cluster)),
-        feature_level: latitude_directory::LEVEL,
-    });
-    let reply = timeout(ADMISSION_TIMEOUT, request)
-        .await
-        .map_err(|_| format!("no reply within {ADMISSION_TIMEOUT:?}"))?;
-    let reply = reply.map_err(|status| cause_of(&status))?.into_inner();
-    let membership = membership_of(&reply).map_err(|error| error.message)?;
-    bootstrap.become_member(membership).await.map(drop).map_err(|error| error.message)
+async fn join_through(bootstrap: &Bootstrap, seed: &Seed) -> Result<(), Error> {
+    let unreachable = |message: String| Error::new(Reason::Unreachable, message);
+    let channel = seed.channel(&bootstrap.host).map_err(unreachable)?;
+    let own = identify(&bootstrap.cluster);
+    let admitted = async {
+        predecessor::check_gone(&bootstrap.host, &own, channel.clone()).await?;
+        let request = pb::JoinRequest { who: Some(own), feature_level: latitude_directory::LEVEL };
+        PeerClient::new(channel).join(request).await.map_err(error_of)
+    };
+    let reply = timeout(ADMISSION_TIMEOUT, admitted).await;
+    let reply =
+        reply.map_err(|_| unreachable(format!("no reply within {ADMISSION_TIMEOUT:?}")))??;
+    bootstrap.become_member(membership_of(reply.get_ref())?).await.map(drop)
+}
+
+/// Whether a retry alone cannot end the failure.
+fn is_refusal(error: &Error) -> bool {
+    matches!(
+        error.reason,
+        Reason::AlreadyInitialized | Reason::ArgumentInvalid | Reason::NotEnabled
+    )
+}
+
+pub(super) fn error_of(status: tonic::Status) -> Error {
+    Error::new(error_from_status(&status).reason, cause_of(&status))
 }
 
 fn membership_of(reply: &pb::JoinReply) -> Result<Membership, Error> {

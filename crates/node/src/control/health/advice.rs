@@ -47,11 +47,15 @@ fn problems(found: &Findings) -> Vec<String> {
     let lacking = found.under_replicated.len() - found.only_on_full_disks;
     // At one end of a broken link, a range may have a leader and a quorum at the other end.
     let from_here = if found.reached_by.is_empty() { "" } else { " that this node reaches" };
-    let silent: Vec<_> =
-        found.unreachable.iter().filter(|node| !found.outdated.contains(node)).collect();
+    let silent: Vec<_> = found
+        .unreachable
+        .iter()
+        .filter(|node| !found.outdated.contains(node) && !found.with_empty_store.contains(node))
+        .collect();
     let problems = [
         phrase(&found.outdated, "runs an earlier release", "run an earlier release"),
         phrase(&silent, "is unreachable", "are unreachable"),
+        phrase(&found.with_empty_store, "runs with an empty store", "run with empty stores"),
         phrase(&quarantined, "is quarantined", "are quarantined"),
         phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
         phrase(&found.short_of_space, "is short of disk space", "are short of disk space"),
@@ -89,20 +93,33 @@ fn advice(found: &Findings) -> Vec<String> {
     }
     let is_running = |node: &NodeId| found.links.is_cut_end(*node) || found.outdated.contains(node);
     let maybe_down: Vec<_> = found.unreachable.iter().filter(|node| !is_running(node)).collect();
-    let (unreachable, has_quorums) = (names(&maybe_down), found.without_quorum.is_empty());
+    let to_start: Vec<_> =
+        maybe_down.iter().filter(|node| !found.with_empty_store.contains(node)).collect();
+    let (unreachable, has_quorums) = (names(&to_start), found.without_quorum.is_empty());
     let can_change = !found.without_quorum.contains(&RangeId::META);
-    // Beside a deleted store, an unreachable node may have the only intact one.
-    match found.lost.first().filter(|_| found.to_export.is_empty()) {
-        _ if maybe_down.is_empty() => {}
-        Some(lost) if has_quorums => advice.push(format!(
-            "Start or reconnect {unreachable}. If a store is lost, start a node with an empty one and run \
-             `latitude admin node forget {lost}`."
-        )),
-        None if has_quorums => advice.push(format!("Start or reconnect {unreachable}.")),
-        _ => advice.push(format!(
+    if !found.with_empty_store.is_empty() {
+        advice.push(format!(
+            "Restart {} with the same store as before: check the mount and --store. An empty store does not join at the \
+             address of a member.",
+            names(&found.with_empty_store)
+        ));
+    }
+    match has_quorums {
+        _ if to_start.is_empty() => {}
+        true => advice.push(format!("Start or reconnect {unreachable}.")),
+        false => advice.push(format!(
             "Start {unreachable} with the same store, or restore the network: a range without a quorum serves \
              no strict requests and cannot be repaired. If such a node runs, read its /readyz."
         )),
+    }
+    // Beside a deleted store, an unreachable node may have the only intact one.
+    let can_forget = has_quorums && !maybe_down.is_empty() && found.to_export.is_empty();
+    if let Some(lost) = found.with_empty_store.first().or(found.lost.first()).filter(|_| can_forget)
+    {
+        advice.push(format!(
+            "Only if the store of {lost} is lost for good, run `latitude admin node forget {lost}`: it discards the \
+             causal and eventual writes that only {lost} has. A node with an empty store can then take its place."
+        ));
     }
     advice.extend(advice_for_links(found));
     let are_all_running = maybe_down.is_empty() && !found.unreachable.is_empty();

@@ -50,6 +50,8 @@ pub(super) struct Findings {
     pub(super) outdated: Vec<NodeId>,
     /// The other unreachable nodes that no report shows as reached.
     pub(super) lost: Vec<NodeId>,
+    /// Those of them at whose address a node with an empty store waits.
+    pub(super) with_empty_store: Vec<NodeId>,
     /// For each unreachable node about which the reports disagree, a node that still reaches it.
     pub(super) reached_by: BTreeMap<NodeId, NodeId>,
     pub(super) links: Links,

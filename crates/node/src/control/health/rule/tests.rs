@@ -244,7 +244,12 @@ fn forgetting_a_node_is_advised_only_while_it_can_work() {
         all.remove(&NodeId(3));
         all.values_mut().for_each(|report| report.unreachable.push(3));
     });
-    assert!(one_lost.advice.concat().contains("`latitude admin node forget n3`"));
+    assert!(
+        one_lost
+            .advice
+            .concat()
+            .contains("`latitude admin node forget n3`: it discards the causal")
+    );
     let two_lost = health(3, &[1, 2, 3], |all| all.retain(|node, _| node.0 == 1));
     assert_eq!(two_lost.without_quorum, [1]);
     let advice = two_lost.advice.concat();
