@@ -9,8 +9,9 @@ use hlc_gen::{HlcGenerator, HlcTimestamp};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_types::Timestamp;
 
-use crate::PhysicalClock;
+use crate::jumps::Gain;
 use crate::slew::Slew;
+use crate::{Anchor, Jumps, PhysicalClock, Uptime};
 
 /// The default of ε, the largest difference between two healthy clocks.
 pub const MAX_CLOCK_OFFSET_DEFAULT: Duration = Duration::from_millis(500);
@@ -50,6 +51,8 @@ struct State {
     /// Holds the clock's value. We set its input before each call; it never reads the host's clock.
     generator: HlcGenerator<Input>,
     slew: Slew,
+    gain: Gain,
+    jumps: Jumps,
     bound: Timestamp,
 }
 
@@ -133,13 +136,12 @@ impl HybridClock {
         durable_bound: Timestamp,
         max_offset: Duration,
     ) -> Self {
+        let (wall_us, monotonic_us) = (physical.wall_us(), physical.monotonic_us());
         let mut state = State {
             generator: HlcGenerator::manual(0),
-            slew: Slew::new(
-                physical.wall_us(),
-                physical.monotonic_us(),
-                (max_offset / 2).as_micros() as u64,
-            ),
+            slew: Slew::new(wall_us, monotonic_us, (max_offset / 2).as_micros() as u64),
+            gain: Gain::new(wall_us, monotonic_us),
+            jumps: Jumps::default(),
             bound: durable_bound,
         };
         state.advance_to(durable_bound.min(HORIZON));
@@ -167,6 +169,14 @@ impl HybridClock {
         let mut state = self.lock();
         if remote > state.clock() {
             let to = state.check(without_overflow(remote))?;
+            // Most merges are too close to the last reading to be a jump, and need no new one.
+            if ahead(to, state.slew.last_us()) > self.max_offset {
+                let physical_us = self.read(&mut state);
+                if ahead(to, physical_us) > self.max_offset {
+                    let from = Timestamp::from_unix_ms(physical_us / 1000).max(state.clock());
+                    state.jumps.note(from, to, Duration::ZERO);
+                }
+            }
             state.advance_to(to);
         }
         Ok(())
@@ -237,6 +247,44 @@ impl HybridClock {
         let mut state = self.lock();
         state.slew.follow(wall_us, monotonic_us);
         state.slew.set(physical_us, monotonic_us);
+    }
+
+    /// Moves the physical reading ahead to a time that a majority has reached. That is not noted as a jump.
+    pub fn catch_up(&self, physical_us: u64) {
+        let mut state = self.lock();
+        if let Some(behind_us) = physical_us.checked_sub(self.read(&mut state)) {
+            state.slew.advance(behind_us);
+            state.gain.excuse(behind_us);
+        }
+    }
+
+    /// The jumps up to the last timestamp or reading of this clock.
+    pub fn jumps(&self) -> Jumps {
+        self.lock().jumps.clone()
+    }
+
+    /// Adds the jumps that a peer has noted up to `now`.
+    pub fn learn_jumps(&self, peer: &Jumps, now: Timestamp) {
+        self.lock().jumps.learn(peer, now);
+    }
+
+    /// Replaces the notes, before the first timestamp. The earlier corrections of the reading have affected no lock.
+    pub fn start_jumps(&self, jumps: Jumps) {
+        let mut state = self.lock();
+        state.gain = Gain::new(self.read(&mut state), self.physical.monotonic_us());
+        state.jumps = jumps;
+    }
+
+    /// The host's uptime, if the system reports it.
+    pub fn uptime(&self) -> Option<Uptime> {
+        self.physical.uptime()
+    }
+
+    /// The current reading with the host's uptime, if the system reports that.
+    pub fn anchor(&self) -> Option<Anchor> {
+        // In this order, a pause between the two readings can only add to a later note.
+        let physical_us = self.physical_us();
+        Some(Anchor { physical_us, uptime: self.uptime()? })
     }
 
     /// Both clocks, for a message about to be sent. Read them after the message's content is complete.
@@ -313,7 +361,18 @@ impl HybridClock {
     }
 
     fn read(&self, state: &mut State) -> u64 {
-        state.slew.read(self.physical.wall_us(), self.physical.monotonic_us())
+        let (wall_us, monotonic_us) = (self.physical.wall_us(), self.physical.monotonic_us());
+        let physical_us = state.slew.read(wall_us, monotonic_us);
+        let limit_us = (self.max_offset / 2).as_micros() as u64;
+        if let Some(gain_us) = state.gain.observe(physical_us, monotonic_us, limit_us) {
+            let at = |us: u64| Timestamp::from_unix_ms(us / 1000);
+            state.jumps.note(
+                at(physical_us.saturating_sub(gain_us)),
+                at(physical_us),
+                Duration::ZERO,
+            );
+        }
+        physical_us
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

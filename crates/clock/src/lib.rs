@@ -18,7 +18,8 @@
 //! - INV-2: a refused message has no effect at all: the checks come first and change nothing.
 //!
 //! If the wall clock jumps against the monotonic one, the clock does not follow it until a majority of the
-//! nodes has the same time ([`check_wall_clock`]).
+//! nodes has the same time ([`check_wall_clock`]). It notes the time that it then skips ([`Jumps`]), so that no lock
+//! ends early.
 //!
 //! HAZARD: the clocks of healthy nodes are only as close to real time as their hosts are. A host that is
 //! ahead by less than ε/2 goes unnoticed and pulls the other nodes with it. Safety does not depend on this;
@@ -31,6 +32,7 @@
 //! for the persisted upper bound and the offset check against a majority.
 
 mod hybrid;
+mod jumps;
 mod offset;
 mod peers;
 mod physical;
@@ -40,6 +42,7 @@ pub use hybrid::{
     Admission, BOUND_REFILL, BOUND_RESERVE, ClockError, HORIZON, HybridClock,
     MAX_CLOCK_OFFSET_DEFAULT, Reading, ReceiveError, Refusal,
 };
+pub use jumps::{Anchor, Jumps, time_without_jump};
 pub use offset::{CheckedBy, Offset, OffsetQuorum};
 pub use peers::{PeerClocks, WallVerdict, check_wall_clock, majority_time};
-pub use physical::{ManualClock, PhysicalClock, SkewedClock};
+pub use physical::{ManualClock, PhysicalClock, SkewedClock, Uptime};

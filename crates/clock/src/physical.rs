@@ -12,6 +12,20 @@ pub trait PhysicalClock: Send + Sync + 'static {
     /// Microseconds since a fixed moment in this process's run. Never goes back, and is independent of the
     /// time of day.
     fn monotonic_us(&self) -> u64;
+
+    /// The host's uptime, if the system reports it. Unlike the monotonic reading, it outlasts the process.
+    fn uptime(&self) -> Option<Uptime> {
+        None
+    }
+}
+
+/// The time since a host booted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Uptime {
+    /// Identifies the boot.
+    pub boot: u128,
+    /// Microseconds since then, independent of the time of day.
+    pub us: u64,
 }
 
 impl<C: PhysicalClock + ?Sized> PhysicalClock for Arc<C> {
@@ -21,6 +35,10 @@ impl<C: PhysicalClock + ?Sized> PhysicalClock for Arc<C> {
 
     fn monotonic_us(&self) -> u64 {
         (**self).monotonic_us()
+    }
+
+    fn uptime(&self) -> Option<Uptime> {
+        (**self).uptime()
     }
 }
 
@@ -141,6 +159,12 @@ impl<C: PhysicalClock> PhysicalClock for SkewedClock<C> {
         let skew = self.lock();
         let inner = self.inner.monotonic_us();
         inner.saturating_add_signed(skew.gained_us(inner))
+    }
+
+    fn uptime(&self) -> Option<Uptime> {
+        let gained = self.lock().gained_us(self.inner.monotonic_us());
+        let inner = self.inner.uptime()?;
+        Some(Uptime { us: inner.us.saturating_add_signed(gained), ..inner })
     }
 }
 

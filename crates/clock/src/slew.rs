@@ -61,6 +61,16 @@ impl Slew {
         self.followed_us = wall_offset_us(wall_us, monotonic_us);
     }
 
+    /// The last reading.
+    pub(crate) fn last_us(&self) -> u64 {
+        self.reading_us
+    }
+
+    /// Moves the reading ahead.
+    pub(crate) fn advance(&mut self, by_us: u64) {
+        self.reading_us = self.reading_us.saturating_add(by_us);
+    }
+
     /// Sets the reading, even to an earlier time.
     pub(crate) fn set(&mut self, reading_us: u64, monotonic_us: u64) {
         self.reading_us = reading_us;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use latitude_clock::PhysicalClock;
+use latitude_clock::{PhysicalClock, Uptime};
 
 /// The start time of every simulation: 2026-01-01 00:00:00 UTC, in microseconds since 1970.
 const BEGIN_US: u64 = 1_767_225_600_000_000;
@@ -101,6 +101,11 @@ impl PhysicalClock for NodeClock {
 
     fn monotonic_us(&self) -> u64 {
         self.elapsed_us()
+    }
+
+    /// A simulated host keeps counting while its node is down.
+    fn uptime(&self) -> Option<Uptime> {
+        Some(Uptime { boot: 1, us: self.elapsed_us() })
     }
 }
 

@@ -8,6 +8,7 @@ mod broken_links;
 mod catalog;
 mod causes;
 mod central;
+mod clock_jumps;
 mod cluster;
 mod compression;
 mod consumers;

@@ -11,14 +11,20 @@
 //! follows the monotonic clock, so a brief jump of the wall clock has no effect. A single node has no clock
 //! to compare with. It follows a jump that has lasted for [`ALONE_AFTER`], and continues from its last
 //! timestamp, however far ahead that is.
+//!
+//! Each reply with a peer's clocks also has the [`Jumps`] that the peer has noted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_clock::{BOUND_RESERVE, PeerClocks, WallVerdict, check_wall_clock, majority_time};
+use latitude_clock::{
+    BOUND_RESERVE, Jumps, PeerClocks, WallVerdict, check_wall_clock, majority_time,
+    time_without_jump,
+};
 use latitude_directory::NodeRecord;
 use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
+use latitude_types::Timestamp;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Cluster;
@@ -27,6 +33,7 @@ use crate::cluster::discovery::unary_peer;
 use crate::cluster::liveness::round_trip_planned;
 use crate::cluster::startup::StartupPhase;
 use crate::host::Host;
+use crate::host::clock::stored_jumps;
 
 /// How often the wall clock is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,6 +47,13 @@ const ALONE_AFTER: Duration = Duration::from_secs(60);
 /// After a normal restart, the clock is less than this ahead of the wall clock.
 const AHEAD_MAX: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
 
+/// The replies of the peers.
+struct Replies {
+    clocks: Vec<PeerClocks>,
+    /// The peers that note jumps. A starting node does not, nor one below release 0.7.
+    witnesses: Vec<(PeerClocks, Jumps)>,
+}
+
 /// Waits until this node may issue timestamps: its clock is near real time, or near that of most nodes.
 pub(crate) async fn settle(cluster: &Cluster) {
     let others = others_in_store(cluster);
@@ -47,7 +61,8 @@ pub(crate) async fn settle(cluster: &Cluster) {
     let began = Instant::now();
     let mut last = LastVerdict::default();
     loop {
-        let reported = read_peer_clocks(&cluster.host, &others).await;
+        let Replies { clocks: reported, witnesses } =
+            read_peer_clocks(&cluster.host, &others).await;
         // This incarnation has issued no timestamp yet, so it can start from the current wall clock.
         clock.set_physical_us(clock.wall_us());
         let limit = clock.max_offset() / 2;
@@ -81,6 +96,8 @@ pub(crate) async fn settle(cluster: &Cluster) {
         // that.
         let settles = clock.settles_in();
         if settles <= AHEAD_MAX {
+            let has_evidence = resume_jumps(&cluster.host, &witnesses, size);
+            cluster.host.clock.set_may_lack_jumps(!has_evidence && reported.is_empty() && size > 1);
             let why = "the node is starting: it is waiting for the wall clock to reach its last timestamp".to_string();
             wait(cluster, why, settles).await;
             return;
@@ -91,6 +108,36 @@ pub(crate) async fn settle(cluster: &Cluster) {
         );
         wait(cluster, why, CHECK_INTERVAL).await;
     }
+}
+
+/// Loads the stored jumps, and adds those of the node's downtime. Returns whether the host's uptime or a peer could
+/// show them.
+fn resume_jumps(host: &Host, witnesses: &[(PeerClocks, Jumps)], size: usize) -> bool {
+    let clock = host.clock.hybrid();
+    let (anchor, mut jumps) = stored_jumps::read(&*host.engine);
+    // Read first, so that a pause of the process does not look like a jump.
+    let now_us = clock.physical_us();
+    let anchored_us = anchor.and_then(|anchor| anchor.physical_us_at(clock.uptime()?));
+    let time_us = |peer: &PeerClocks| clock.wall_us().saturating_add_signed(peer.time_ahead_us);
+    let peers_us: Vec<_> = witnesses.iter().map(|(peer, _)| time_us(peer)).collect();
+    let steady_us = time_without_jump(anchored_us, &peers_us, size);
+    if let Some(steady_us) = steady_us {
+        jumps.note(timestamp(steady_us), timestamp(now_us), clock.max_offset() / 2);
+    }
+    clock.start_jumps(jumps);
+    witnesses.iter().for_each(|(_, jumps)| learn_jumps(host, jumps, now_us));
+    steady_us.is_some()
+}
+
+/// `now_us` is the time that this node has, or is about to adopt.
+fn learn_jumps(host: &Host, peer: &Jumps, now_us: u64) {
+    let clock = host.clock.hybrid();
+    let latest_us = now_us.saturating_add(clock.max_offset().as_micros() as u64);
+    clock.learn_jumps(peer, timestamp(latest_us));
+}
+
+fn timestamp(unix_us: u64) -> Timestamp {
+    Timestamp::from_unix_ms(unix_us / 1000)
 }
 
 /// Remembers that a majority had another time, because a lost reply does not make a wrong clock right.
@@ -159,24 +206,38 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 jumped = Some((jump, Instant::now()));
             }
         }
-        if jump.is_none() && !is_unsynced {
+        if jump.is_none() && !is_unsynced && !cluster.host.clock.may_lack_jumps() {
             continue;
         }
         let directory = cluster.catalog.current();
         let own = cluster.node().ok();
         let others: Vec<_> =
             directory.nodes().filter(|node| Some(node.id) != own).cloned().collect();
-        let reported = read_peer_clocks(&cluster.host, &others).await;
+        let Replies { clocks: reported, witnesses } =
+            read_peer_clocks(&cluster.host, &others).await;
         let size = others.len() + 1;
+        let time_us = |ahead_us: i64| clock.wall_us().saturating_add_signed(ahead_us);
+        let majority_ahead_us = majority_time(&reported, None, size);
+        let now_us = time_us(majority_ahead_us.unwrap_or(0).max(0)).max(clock.physical_us());
+        witnesses.iter().for_each(|(_, jumps)| learn_jumps(&cluster.host, jumps, now_us));
+        if !reported.is_empty() || others.is_empty() {
+            cluster.host.clock.set_may_lack_jumps(false);
+        }
         let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
         if check_wall_clock(&reported, size, limit) != WallVerdict::Right
             || others.is_empty() && !lasts
         {
             continue;
         }
-        if let Some(ahead_us) = majority_time(&reported, None, size).filter(|_| is_unsynced) {
+        let witnesses: Vec<_> = witnesses.into_iter().map(|(peer, _)| peer).collect();
+        if let Some(reached_us) = majority_time(&witnesses, None, size).map(time_us)
+            && reached_us.saturating_sub(clock.physical_us()) > limit.as_micros() as u64
+        {
+            clock.catch_up(reached_us);
+        }
+        if let Some(ahead_us) = majority_ahead_us.filter(|_| is_unsynced) {
             // Adopt the time of the majority that disagrees with this node.
-            clock.set_physical_us(clock.wall_us().saturating_add_signed(ahead_us));
+            clock.set_physical_us(time_us(ahead_us));
         } else if jump.is_some() {
             tracing::info!("the jump of the wall clock is confirmed: the node follows it");
             clock.follow_wall();
@@ -205,10 +266,13 @@ pub(crate) fn add_clocks(host: &Host, reply: &mut IdentifyReply) {
     let wall_us = clock.wall_us();
     reply.wall_us = wall_us;
     // An unsettled clock reports its durable bound. It resumes from there if most nodes do.
-    reply.time_us = match host.clock.is_settled() {
+    let is_settled = host.clock.is_settled();
+    reply.time_us = match is_settled {
         true => clock.physical_us(),
         false => wall_us.saturating_add_signed(clock.ahead_us().max(0)),
     };
+    // Read last, so that they include every jump up to the reported time.
+    reply.clock_jumps = is_settled.then(|| clock.jumps().encode().into());
 }
 
 /// Adopts the time of the cluster that this node is about to join, if that is ahead of the wall clocks.
@@ -218,16 +282,30 @@ pub(crate) fn join(host: &Host, member: &IdentifyReply) {
     let limit_us = (clock.max_offset() / 2).as_micros() as u64;
     // If the wall clocks differ, one of them is wrong, and only a majority can decide which.
     if ahead_us > limit_us && member.wall_us.abs_diff(clock.wall_us()) <= 2 * limit_us {
-        clock.set_physical_us(clock.wall_us().saturating_add(ahead_us));
+        clock.catch_up(clock.wall_us().saturating_add(ahead_us));
+    }
+    if let Some(jumps) = jumps_of(member) {
+        learn_jumps(host, &jumps, clock.physical_us());
     }
 }
 
-async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Vec<PeerClocks> {
-    let sent = others.iter().map(|node| read_peer_clock(host, node));
-    join_all(sent).await.into_iter().flatten().collect()
+fn jumps_of(reply: &IdentifyReply) -> Option<Jumps> {
+    Jumps::decode(reply.clock_jumps.as_ref()?)
 }
 
-async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<PeerClocks> {
+async fn read_peer_clocks(host: &Host, others: &[NodeRecord]) -> Replies {
+    let sent = others.iter().map(|node| read_peer_clock(host, node));
+    let replies: Vec<_> = join_all(sent).await.into_iter().flatten().collect();
+    Replies {
+        clocks: replies.iter().map(|(clocks, _)| *clocks).collect(),
+        witnesses: replies
+            .into_iter()
+            .filter_map(|(clocks, jumps)| Some((clocks, jumps?)))
+            .collect(),
+    }
+}
+
+async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<(PeerClocks, Option<Jumps>)> {
     let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
     let limit = REQUEST_TIMEOUT.0.max(REQUEST_TIMEOUT.1 * round_trip_planned(host));
     // The first call includes the connection setup, so only the second measures the round trip.
@@ -241,11 +319,12 @@ async fn read_peer_clock(host: &Host, node: &NodeRecord) -> Option<PeerClocks> {
     }
     let then_us = host.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
     let ahead = |of: u64| of.wrapping_sub(then_us) as i64;
-    Some(PeerClocks {
+    let clocks = PeerClocks {
         wall_ahead_us: ahead(reported.wall_us),
         time_ahead_us: ahead(reported.time_us),
         uncertainty_us,
-    })
+    };
+    Some((clocks, jumps_of(&reported)))
 }
 
 /// The other nodes of the cluster, according to the store.

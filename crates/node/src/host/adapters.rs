@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use latitude_clock::PhysicalClock;
+use latitude_clock::{PhysicalClock, Uptime};
 use latitude_consensus::Flush;
 use latitude_storage::{Engine, Error, Kind, Result};
 use tokio::sync::{mpsc, oneshot};
@@ -47,6 +47,15 @@ impl PhysicalClock for SystemClock {
 
     fn monotonic_us(&self) -> u64 {
         self.origin.elapsed().as_micros() as u64
+    }
+
+    /// Only Linux has these files. The uptime has steps of 10 ms, and includes suspensions.
+    fn uptime(&self) -> Option<Uptime> {
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+        let times = std::fs::read_to_string("/proc/uptime").ok()?;
+        let seconds: f64 = times.split_whitespace().next()?.parse().ok()?;
+        Some(Uptime { boot, us: (seconds * 1e6) as u64 })
     }
 }
 

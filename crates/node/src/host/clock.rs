@@ -5,6 +5,8 @@
 //!                    │   < 1.5 s left: write bound + 3 s, sync, raise
 //! ```
 
+pub(crate) mod stored_jumps;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -35,6 +37,8 @@ struct Inner {
     raising: Mutex<()>,
     /// Whether this incarnation may issue timestamps. Until then, the bound stays at its stored value.
     settled: AtomicBool,
+    /// Whether the node has started without any evidence of the jumps during its downtime.
+    may_lack_jumps: AtomicBool,
 }
 
 /// The stored bound, or zero for a new store.
@@ -67,7 +71,10 @@ pub(crate) async fn with_deadline<T>(
 impl Clock {
     pub(crate) fn new(hybrid: HybridClock, engine: Arc<dyn Engine>, committer: Committer) -> Self {
         let (raising, settled) = (Mutex::new(()), AtomicBool::new(false));
-        Self { inner: Arc::new(Inner { hybrid, engine, committer, raising, settled }) }
+        let may_lack_jumps = AtomicBool::new(false);
+        Self {
+            inner: Arc::new(Inner { hybrid, engine, committer, raising, settled, may_lack_jumps }),
+        }
     }
 
     /// Allows the clock to issue timestamps. Returns `false` if the store failed.
@@ -82,6 +89,15 @@ impl Clock {
     /// Whether the clock may issue timestamps.
     pub(crate) fn is_settled(&self) -> bool {
         self.inner.settled.load(Ordering::Acquire)
+    }
+
+    /// Whether the node must still read the jumps of a peer.
+    pub(crate) fn may_lack_jumps(&self) -> bool {
+        self.inner.may_lack_jumps.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_may_lack_jumps(&self, may_lack: bool) {
+        self.inner.may_lack_jumps.store(may_lack, Ordering::Relaxed);
     }
 
     /// The underlying clock, for callers that must not wait.
@@ -200,6 +216,7 @@ impl Clock {
         }
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::clock_bound(), bound.0.to_be_bytes().to_vec());
+        stored_jumps::put(hybrid, &mut batch);
         if engine.write(batch).is_err() || committer.durable().await.is_err() {
             return false;
         }
@@ -215,6 +232,10 @@ impl Clock {
         let _nobody_raises = raising.lock().await;
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::clock_bound(), hybrid.peek().0.to_be_bytes().to_vec());
+        // A clock that has not settled has not loaded its jumps.
+        if self.is_settled() {
+            stored_jumps::put(hybrid, &mut batch);
+        }
         // On failure the old bound remains, which is also safe.
         if engine.write(batch).is_ok() {
             let _ = committer.durable().await;

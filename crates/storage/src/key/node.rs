@@ -23,6 +23,7 @@ const EXPIRY: u8 = 16;
 const UNHINTED: u8 = 17;
 const CLOSED: u8 = 18;
 const HINTS_CHECKED: u8 = 19;
+const CLOCK_JUMPS: u8 = 20;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -32,6 +33,11 @@ pub fn ident() -> Vec<u8> {
 /// An upper bound on the node's clock. It is raised before the clock may pass it.
 pub fn clock_bound() -> Vec<u8> {
     vec![CLOCK_BOUND]
+}
+
+/// The periods that the cluster's clock has skipped. It is written with [`clock_bound`].
+pub fn clock_jumps() -> Vec<u8> {
+    vec![CLOCK_JUMPS]
 }
 
 /// The length of the lease that the node promises to leaders, which it must honour after a restart too.
@@ -239,6 +245,7 @@ mod tests {
     #[test]
     fn the_marker_for_checked_hints_keeps_its_stored_key() {
         assert_eq!(hints_checked(), [19]);
+        assert_eq!(clock_jumps(), [20]);
     }
 
     #[test]
@@ -265,6 +272,7 @@ mod tests {
         let single = [
             ident(),
             clock_bound(),
+            clock_jumps(),
             lease(),
             directory(),
             cluster(),
