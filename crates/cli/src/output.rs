@@ -36,6 +36,9 @@ pub struct Output<'a> {
     out: &'a mut dyn Write,
     err: &'a mut dyn Write,
     pub(crate) stages: ReceiptStages,
+    /// Whether to discard the output after its reader has closed the pipe. Otherwise the command ends there with code 0,
+    /// which is right only if the output is its whole result.
+    pub(crate) outlives_reader: bool,
 }
 
 impl fmt::Debug for Output<'_> {
@@ -47,12 +50,15 @@ impl fmt::Debug for Output<'_> {
 impl<'a> Output<'a> {
     /// Creates an output that prints results to `out` and everything else to `err`.
     pub fn new(format: Format, out: &'a mut dyn Write, err: &'a mut dyn Write) -> Self {
-        Self { format, out, err, stages: ReceiptStages::default() }
+        Self { format, out, err, stages: ReceiptStages::default(), outlives_reader: false }
     }
 
     /// Borrows the same writers with another format.
     pub fn of(&mut self, format: Format) -> Output<'_> {
-        Output { format, out: &mut *self.out, err: &mut *self.err, stages: self.stages.clone() }
+        Output {
+            stages: self.stages.clone(),
+            ..Output::new(format, &mut *self.out, &mut *self.err)
+        }
     }
 
     /// The output format.
@@ -62,18 +68,21 @@ impl<'a> Output<'a> {
 
     /// Prints bytes unchanged on stdout.
     pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.out.write_all(bytes)
+        let written = self.out.write_all(bytes);
+        self.checked(written)
     }
 
     /// Prints a line on stdout.
     pub fn line(&mut self, line: &str) -> io::Result<()> {
-        writeln!(self.out, "{line}")
+        let written = writeln!(self.out, "{line}");
+        self.checked(written)
     }
 
     /// Prints one line of JSON on stdout.
     pub fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        serde_json::to_writer(&mut *self.out, value)?;
-        writeln!(self.out)
+        let written = serde_json::to_writer(&mut *self.out, value).map_err(io::Error::from);
+        self.checked(written)?;
+        self.line("")
     }
 
     /// Prints a note on stderr.
@@ -91,15 +100,25 @@ impl<'a> Output<'a> {
         // Flush stdout first, to keep the order on a terminal. A failure must not suppress the error; the
         // next flush reports it.
         let _ = self.out.flush();
-        match self.format {
+        let written = match self.format {
             Format::Text => writeln!(self.err, "{}", printable(line)),
             Format::Json => writeln!(self.err, "{line}"),
-        }
+        };
+        self.checked(written)
     }
 
     /// Flushes both writers.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()?;
-        self.err.flush()
+        let flushed = self.out.flush().and_then(|()| self.err.flush());
+        self.checked(flushed)
+    }
+
+    fn checked(&self, result: io::Result<()>) -> io::Result<()> {
+        match result {
+            Err(error) if self.outlives_reader && error.kind() == io::ErrorKind::BrokenPipe => {
+                Ok(())
+            }
+            result => result,
+        }
     }
 }

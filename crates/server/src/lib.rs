@@ -96,7 +96,11 @@ pub fn main() -> ExitCode {
     };
     telemetry::flush();
     let flushed = output.flush().map_err(Failure::from);
-    let exit = done.and_then(|exit| flushed.map(|()| exit));
+    let exit = done.and_then(|exit| match flushed {
+        // A closed pipe is no failure, and must not hide a negative result.
+        Err(failure) if failure.exit() != Exit::Success => Err(failure),
+        _ => Ok(exit),
+    });
     exit.unwrap_or_else(|failure| failure.report(&mut output)).into()
 }
 
