@@ -327,6 +327,12 @@ pub(crate) enum RowError {
         /// An excerpt of the text.
         found: String,
     },
+    /// A row of etcd has a lease.
+    #[error(
+        "the key has a lease of etcd, whose time is not in the dump: pass --no-expiry to store such keys forever, or \
+         skip them with --on-error continue"
+    )]
+    Lease,
     /// An earlier row has the same key.
     #[error(
         "duplicate key {key}, first seen at line {first}: check that the key column is the right one"
@@ -362,7 +368,7 @@ impl RowError {
             Self::Base64 { .. } => "LINE_BASE64",
             Self::Value { .. } => "LINE_VALUE",
             Self::Type { .. } => "LINE_TYPE",
-            Self::Expiry { .. } => "LINE_EXPIRY",
+            Self::Expiry { .. } | Self::Lease => "LINE_EXPIRY",
             Self::DuplicateKey { .. } => "LINE_KEY_TWICE",
         }
     }

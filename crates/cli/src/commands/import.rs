@@ -30,6 +30,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::printable;
+use crate::output::human::count;
 use crate::output::progress::Progress;
 use crate::output::sink::refuse_overwrite;
 use crate::output::{Format, Output};
@@ -62,13 +63,16 @@ A key that expires has the time, like 2030-01-31T12:00:00Z, in the field or colu
 cell expires_at=TIME. Rows that have expired are skipped and counted. With another --key-column or --value, \
 expires_at is ordinary data.
 
+A row of etcd with a lease is invalid without --no-expiry, because the dump lacks its time. An empty dump fails, and so \
+does a dump of keys only, before any write.
+
 An import replaces the value of each key, even of a counter, so it is safe to repeat after any interruption, \
 including kill -9. Concurrent adds to a counter count on top. Where duplicate keys are allowed, the last line wins.
 
 Prints the number of rows written and, for each kind of failure, the count, the first line and the reason. Exits \
 with 0 if all rows were written. Otherwise it exits with the most serious code, in this order: 4 (unknown outcome: \
-run the import again), 5 (fault), 2 (invalid rows), 3 (unavailable). The --rejects file is UTF-8 and can be imported \
-again; its rows then overwrite any later lines with the same keys.
+run the import again), 5 (fault), 2 (invalid rows), 3 (unavailable), 1 (the dump says that its source has more \
+rows). The --rejects file is UTF-8 and can be imported again; its rows then overwrite any later lines with the same keys.
 
 Examples:
   latitude import users.tsv --keyspace users
@@ -108,9 +112,12 @@ pub struct ImportArgs {
     /// The file's encoding, such as windows-1252 [default: from the byte-order mark, else UTF-8]
     #[arg(long, value_name = "ENCODING", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// Ignore the expiries in the file, and also import the rows that have expired
+    /// Ignore the expiries and leases in the file, and also import the rows that have expired
     #[arg(long)]
     no_expiry: bool,
+    /// Store empty values even if the first 10000 rows of a dump, or all its rows, have no value
+    #[arg(long)]
+    empty_values: bool,
     /// The maximum number of rows in flight [default: 64 to 2048, depending on the cluster's speed; 64 for
     /// sets, maps and siblings]
     #[arg(long, value_name = "N")]
@@ -167,6 +174,7 @@ pub(super) async fn run(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    output.outlives_reader = true;
     resolve_key(&mut args);
     let is_gzip =
         args.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
@@ -197,9 +205,8 @@ pub(super) async fn run(
     args.dump.check(format, whole_rows).map_err(|why| Failure::Usage(why.to_string()))?;
     let layout = Layout { format, columns, separator: args.separator, dump: args.dump.clone() };
     let mut source = Source::open(file, args.encoding).await.map_err(|error| cannot(&error))?;
-    let needs_document = args.dump.rows.is_some() || args.dump.object;
-    let lacks_document =
-        needs_document && source.is_blank().await.map_err(|error| cannot(&error))?;
+    let lacks_document = args.dump.needs_document(format)
+        && source.is_blank().await.map_err(|error| cannot(&error))?;
     let (head, typed) = (source.head(), context.typed());
     let (parser, mut pieces) = inspect(source, &head, &layout, &name, &typed).await?;
     if let Some(path) = &args.rejects {
@@ -228,6 +235,7 @@ pub(super) async fn run(
         parser: parser.of(value_type).ignoring_expiry(args.no_expiry),
         window: Window::new(args.concurrency, value_type),
         on_error: args.on_error,
+        empty_values: args.empty_values,
         rejects: rejects.as_mut().map(|file| file as &mut dyn Write),
         progress: &progress,
     };
@@ -259,33 +267,33 @@ pub(super) async fn run(
     {
         output.note(&format!("hint: {hint}"))?;
     }
-    if lacks_document && tally.lines == 0 {
-        output.note(&format!(
-            "warning: {name} is empty: even a dump without rows has a JSON document, so check the command that wrote it"
-        ))?;
-    }
     if tally.lacks_final_newline {
         output.note(&format!(
             "the last line of {name} does not end with a newline: if the file was truncated, its last value is \
              incomplete"
         ))?;
     }
-    if args.dump.has_base64_values() && tally.written > 0 && !tally.has_values {
-        output.note(&format!(
-            "warning: only empty values were stored: if etcdctl wrote {name} with --keys-only, dump it without that \
-             flag and import it again"
-        ))?;
-    }
     if pieces.is_partial() {
         output.note(&format!(
-            "warning: {name} says that its source has more rows: dump and import the rest too"
+            "incomplete: {name} says that its source has more rows: dump and import the rest too"
         ))?;
     }
     for (warning, line) in &tally.warnings {
         output.note(&format!("warning: line {line} of {name} {}", warning.message()))?;
     }
     match done {
+        Ok(()) if lacks_document && tally.written == 0 && tally.exit() == Exit::Success => Err(Failure::UsageWithHint {
+            message: format!("{name} is empty, but even a dump without rows has a JSON document"),
+            hint: "check the command that wrote it".into(),
+        }),
+        Ok(()) if pieces.is_partial() && tally.exit() == Exit::Success => Ok(Exit::No),
         Ok(()) => Ok(tally.exit()),
+        Err(Aborted::OnlyKeys(rows)) => Err(Failure::UsageWithHint {
+            message: format!("{name} has no value in its first {}, so nothing was written", count(rows as u64, "row")),
+            hint: "if etcdctl wrote it with --keys-only, dump it without that flag; if the values are empty, pass \
+                   --empty-values"
+                .into(),
+        }),
         Err(Aborted::Source(error)) => {
             Err(anyhow!("{name} cannot be read to its end: {error}").into())
         }

@@ -8,6 +8,7 @@ mod tests;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use serde_json::value::RawValue;
 
 use super::object::Object;
 use super::shape::{is_from_consul, is_from_etcd};
@@ -100,8 +101,16 @@ impl Dump {
         Ok(())
     }
 
-    pub(crate) fn has_base64_values(&self) -> bool {
+    fn has_base64_values(&self) -> bool {
         self.base64.contains(&Part::Value)
+    }
+
+    /// Whether the program that writes such a dump prints a JSON document even without rows. DynamoDB's export to S3
+    /// has one document for each row, and so it has empty files.
+    pub(crate) fn needs_document(&self, format: RowFormat) -> bool {
+        let is_export = self.untag == Some(Tags::Dynamodb) && self.rows.as_deref() == Some("Item");
+        let is_encoded = format == RowFormat::Jsonl && !self.base64.is_empty();
+        !is_export && (self.rows.is_some() || self.object || is_encoded)
     }
 
     /// The type of a value before [`Self::decode`].
@@ -157,17 +166,27 @@ impl Dump {
         Ok((key, value, expiry))
     }
 
+    /// Whether a JSON row may be from a dump of keys only. Consul has no such dump.
+    pub(super) fn omits_value(&self, object: &Object<'_>, columns: &Columns) -> bool {
+        let Some(name) = columns.value.as_ref().filter(|_| self.has_base64_values()) else {
+            return false;
+        };
+        let is_absent = |value: Option<&RawValue>| value.is_none_or(|value| value.get() == "null");
+        !is_from_consul(object) && object.get(name).is_ok_and(is_absent)
+    }
+
     /// The warning for a JSON row that these options probably misread.
-    pub(super) fn warning(&self, line: &[u8], key: &[u8], columns: &Columns) -> Option<RowWarning> {
-        let object = Object::parse(std::str::from_utf8(line).ok()?).ok()?;
-        let is_etcd = is_from_etcd(&object);
+    pub(super) fn warning(
+        &self,
+        object: &Object<'_>,
+        key: &[u8],
+        columns: &Columns,
+    ) -> Option<RowWarning> {
+        let is_etcd = is_from_etcd(object);
         let lacks_base64 = (is_etcd && !self.base64.contains(&Part::Key))
-            || ((is_etcd || is_from_consul(&object)) && !self.has_base64_values());
+            || ((is_etcd || is_from_consul(object)) && !self.has_base64_values());
         if lacks_base64 {
             return Some(RowWarning::Base64);
-        }
-        if is_etcd && object.has("lease") {
-            return Some(RowWarning::Lease);
         }
         if *columns == Columns::default() {
             return object.has("_id").then_some(RowWarning::UnusedId);

@@ -14,7 +14,7 @@ use super::splitter::Splitter;
 use super::table::{Header, HeaderError, Table};
 use super::{
     Columns, Dump, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, envelope,
-    members, postgres, tsv,
+    members, postgres, shape, tsv,
 };
 use crate::message::excerpt;
 use crate::text::parse_date;
@@ -62,6 +62,9 @@ pub(crate) struct Parser {
     /// The keys seen so far, if duplicates are errors.
     seen: Option<SeenKeys>,
     warning: Option<RowWarning>,
+    /// Whether the most recent JSON row has no value, and whether any has had one.
+    omits_value: bool,
+    has_values: bool,
 }
 
 #[derive(Debug)]
@@ -156,6 +159,8 @@ impl Parser {
             ignores_expiry: false,
             seen,
             warning: None,
+            omits_value: false,
+            has_values: false,
         };
         Ok((parser, pieces))
     }
@@ -220,8 +225,14 @@ impl Parser {
             }
             Kind::Json { columns } => {
                 let (cells, tag_warning) = self.dump.read_json(line, columns, value_type)?;
-                if std::mem::replace(&mut self.checks_shape, !self.dump.is_plain()) {
-                    self.warning = self.dump.warning(line, &cells.0, columns).or(tag_warning);
+                if let Some(object) = self.checks_shape.then(|| shape::object(line)).flatten() {
+                    self.checks_shape = !self.dump.is_plain() || shape::is_from_etcd(&object);
+                    self.warning = self.dump.warning(&object, &cells.0, columns).or(tag_warning);
+                    self.omits_value = self.dump.omits_value(&object, columns);
+                    self.has_values |= !self.omits_value;
+                    if !self.ignores_expiry && shape::has_lease(&object) {
+                        return Err(RowError::Lease);
+                    }
                 }
                 Some(cells)
             }
@@ -246,6 +257,12 @@ impl Parser {
             seen.check(&key, piece.number)?;
         }
         Ok(Some(Row { key, value, expires_at }))
+    }
+
+    /// Whether the file has had rows, and none with a value. etcd omits an empty value, but with `--keys-only` it omits
+    /// every value.
+    pub(crate) fn has_only_keys(&self) -> bool {
+        self.omits_value && !self.has_values
     }
 
     /// Whether a truncated last value would still parse.

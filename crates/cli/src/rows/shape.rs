@@ -118,6 +118,12 @@ pub(super) fn is_from_etcd(row: &Object<'_>) -> bool {
     row.has("create_revision") && row.has("mod_revision")
 }
 
+/// Whether the row is from etcd, and its key would expire there. etcd's HTTP API writes numbers as strings.
+pub(super) fn has_lease(row: &Object<'_>) -> bool {
+    let is_lease = |id: &str| !["0", "\"0\"", "null"].contains(&id);
+    is_from_etcd(row) && row.fields().any(|(name, id)| name == "lease" && is_lease(id.get()))
+}
+
 /// Whether `consul kv export` or Consul's HTTP API wrote the row.
 pub(super) fn is_from_consul(row: &Object<'_>) -> bool {
     if row.has("LockIndex") && row.has("ModifyIndex") && row.has("Value") {

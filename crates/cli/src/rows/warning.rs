@@ -13,8 +13,6 @@ pub(crate) enum RowWarning {
     JoinedRows,
     /// The row is from etcd or Consul, and is not decoded.
     Base64,
-    /// The row has a lease of etcd, whose time is not in the dump.
-    Lease,
     /// The key is a JSON object.
     ObjectKey,
     /// The key is a JSON object even with `--untag`.
@@ -58,7 +56,6 @@ impl RowWarning {
                 "looks like base64, but was not decoded: pass --base64 value for Consul, or --base64 key,value for \
                  etcd"
             }
-            Self::Lease => "has a lease, whose time is not in the dump: the key will not expire",
             Self::UnusedId => {
                 "has an _id, but only its fields key and value were read: for whole documents, pass --key-column _id"
             }

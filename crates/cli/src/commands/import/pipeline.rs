@@ -6,8 +6,10 @@
 //! ```
 //!
 //! Invariant: rows with the same key are written sequentially in file order, so the last one wins.
+//!
+//! While the file looks like a dump of keys only, all its rows wait. They would otherwise empty the stored values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::io::{self, Write};
 
@@ -26,11 +28,17 @@ use crate::failure::is_keyspace_full;
 use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, Row, VALUE_LEN_MAX, Value};
 
+/// The most rows that wait for a row with a value, and their total size.
+const HELD_ROWS_MAX: usize = 10_000;
+const HELD_BYTES_MAX: usize = 128 << 20;
+
 /// The options of an import.
 pub(super) struct Options<'a> {
     pub(super) parser: Parser,
     pub(super) window: Window,
     pub(super) on_error: OnError,
+    /// Whether to write the rows of a file that has no values.
+    pub(super) empty_values: bool,
     /// The destination for lines that failed.
     pub(super) rejects: Option<&'a mut dyn Write>,
     pub(super) progress: &'a Progress,
@@ -43,6 +51,8 @@ pub(super) enum Aborted {
     Source(io::Error),
     /// Writing the file for rejected lines failed.
     Rejects(io::Error),
+    /// None of this many rows has a value. Nothing was written.
+    OnlyKeys(usize),
     /// The user pressed Ctrl-C.
     Interrupted,
 }
@@ -62,7 +72,8 @@ where
     let mut pipeline = Pipeline {
         options,
         tally,
-        waiting: None,
+        waiting: VecDeque::new(),
+        held_bytes: 0,
         keys: BTreeSet::new(),
         bytes: 0,
         has_rejected: false,
@@ -73,14 +84,17 @@ where
     };
     let mut in_flight = FuturesUnordered::new();
     loop {
-        if let Some(pending) = pipeline.next_to_send(in_flight.len()) {
+        while let Some(pending) = pipeline.next_to_send(in_flight.len()) {
             let answer = put(pending.row.clone());
             in_flight.push(async move { (pending, answer.await) });
         }
         tokio::select! {
             biased;
             Some((pending, answer)) = in_flight.next() => pipeline.on_reply(pending, answer),
-            piece = pieces.next(), if pipeline.reads() => pipeline.take(piece),
+            piece = pieces.next(), if pipeline.reads() => {
+                pipeline.take(piece);
+                pipeline.check_held();
+            }
             else => break,
         }
         pipeline.options.progress.set(pipeline.tally.written, pieces.bytes_read());
@@ -106,8 +120,10 @@ impl Pending {
 struct Pipeline<'a> {
     options: Options<'a>,
     tally: &'a mut Tally,
-    /// The row that has been parsed but not sent yet.
-    waiting: Option<Pending>,
+    /// The rows that have been parsed but not sent yet. There is at most one, unless rows were held back.
+    waiting: VecDeque<Pending>,
+    /// The total size of the rows that were held back.
+    held_bytes: usize,
     /// The keys in flight.
     keys: BTreeSet<Bytes>,
     /// The total size of the rows in flight.
@@ -125,15 +141,32 @@ struct Pipeline<'a> {
 impl Pipeline<'_> {
     /// Whether the pipeline is ready for the next piece.
     fn reads(&self) -> bool {
-        self.waiting.is_none() && !self.ended && !self.stopped
+        (self.waiting.is_empty() || self.holds_back()) && !self.ended && !self.stopped
     }
 
-    /// Takes the waiting row if the limits allow it and its key is not in flight.
+    fn holds_back(&self) -> bool {
+        !self.options.empty_values && self.options.parser.has_only_keys()
+    }
+
+    /// Ends the import if no value can be awaited any longer.
+    fn check_held(&mut self) {
+        let rows = self.waiting.len();
+        let is_over = self.ended || rows >= HELD_ROWS_MAX || self.held_bytes > HELD_BYTES_MAX;
+        if self.holds_back() && rows > 0 && is_over {
+            self.aborted.get_or_insert(Aborted::OnlyKeys(rows));
+            self.stop_if(true);
+        }
+    }
+
+    /// Takes the first waiting row if the limits allow it and its key is not in flight.
     fn next_to_send(&mut self, in_flight: usize) -> Option<Pending> {
-        let pending = self.waiting.take_if(|pending| {
-            self.options.window.allows(in_flight + 1, self.bytes + pending.size(), Instant::now())
-                && !self.keys.contains(&pending.row.key)
-        })?;
+        let next = self.waiting.front().filter(|_| !self.holds_back())?;
+        let has_room =
+            self.options.window.allows(in_flight + 1, self.bytes + next.size(), Instant::now());
+        if !has_room || self.keys.contains(&next.row.key) {
+            return None;
+        }
+        let pending = self.waiting.pop_front()?;
         self.keys.insert(pending.row.key.clone());
         self.bytes += pending.size();
         Some(pending)
@@ -180,7 +213,6 @@ impl Pipeline<'_> {
                 let parser = &self.options.parser;
                 self.tally.lacks_final_newline =
                     ending == Ending::FileEnd && parser.may_hide_truncation();
-                self.tally.has_values |= row.value != Value::Register(Bytes::new());
                 if let Some(warning) = parser.warning() {
                     self.tally.warnings.entry(warning).or_insert(number);
                 }
@@ -197,7 +229,11 @@ impl Pipeline<'_> {
                         );
                         self.failed(number, &line, &Error::new(Reason::ValueTooLarge, message));
                     }
-                    _ => self.waiting = Some(Pending { number, row, line }),
+                    _ => {
+                        let pending = Pending { number, row, line };
+                        self.held_bytes += if self.holds_back() { pending.size() } else { 0 };
+                        self.waiting.push_back(pending);
+                    }
                 }
             }
             Err(error) => {
@@ -241,9 +277,9 @@ impl Pipeline<'_> {
         if self.mid_line {
             self.reject(b"\n");
         }
-        match self.waiting.take() {
+        match std::mem::take(&mut self.waiting).front() {
             Some(pending) => {
-                // The waiting row was read but will not be sent.
+                // The waiting rows were read but will not be sent.
                 self.tally.lines = pending.number - 1;
                 self.tally.stopped_after = Some(pending.number - 1);
             }
@@ -343,6 +379,7 @@ mod tests {
             parser,
             window: fixed(concurrency),
             on_error,
+            empty_values: false,
             rejects: Some(&mut rejects),
             progress: &Progress::new(None, Format::Json),
         };
@@ -373,6 +410,7 @@ mod tests {
             parser,
             window: Window::new(None, ValueType::Register),
             on_error: OnError::Stop,
+            empty_values: false,
             rejects: None,
             progress: &Progress::new(None, Format::Json),
         };
@@ -460,6 +498,7 @@ mod tests {
                 parser,
                 window: fixed(1),
                 on_error: OnError::Continue,
+                empty_values: false,
                 rejects: Some(&mut rejected),
                 progress: &Progress::new(None, Format::Json),
             };
@@ -477,6 +516,29 @@ mod tests {
         assert_eq!(tally.text("rows.tsv"), "1 row written, 1 skipped as expired");
         assert_eq!((tally.exit(), rejects.as_str()), (Exit::Success, ""));
         assert_eq!((store.get("a"), store.get("b").as_deref()), (None, Some("2")));
+    }
+
+    #[tokio::test]
+    async fn rows_that_were_held_back_are_written_in_order_and_within_the_window() {
+        let row = |key: usize, value| format!(r#"{{"key":"{}","value":{value}}}"#, key % 1000);
+        let mut rows: Vec<_> = (1..HELD_ROWS_MAX).map(|key| row(key, "null")).collect();
+        rows.push(row(7, r#""MQ==""#));
+        let (text, mut layout) = (rows.join("\n"), Layout::plain(RowFormat::Jsonl, None));
+        layout.dump.base64 = vec![clap::ValueEnum::from_str("value", false).unwrap()];
+        let source = Source::open(text.as_bytes(), None).await.unwrap();
+        let (parser, mut pieces) = Parser::open(source, layout).await.unwrap();
+        let (store, mut tally) = (Store::default(), Tally::default());
+        let options = Options {
+            parser,
+            window: fixed(8),
+            on_error: OnError::Stop,
+            empty_values: false,
+            rejects: None,
+            progress: &Progress::new(None, Format::Json),
+        };
+        run(&mut pieces, options, |row| store.put(row), &mut tally).await.unwrap();
+        assert_eq!((tally.written, store.busy.borrow().1), (HELD_ROWS_MAX as u64, 8));
+        assert_eq!((store.get("7").as_deref(), store.get("8").as_deref()), (Some("1"), Some("")));
     }
 
     #[tokio::test]
@@ -536,6 +598,7 @@ mod tests {
             parser,
             window: fixed(1),
             on_error: OnError::Continue,
+            empty_values: false,
             rejects: Some(&mut Full),
             progress: &Progress::new(None, Format::Json),
         };

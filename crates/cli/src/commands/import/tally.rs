@@ -26,8 +26,6 @@ pub(super) struct Tally {
     failures: BTreeMap<(RowOutcome, &'static str), Failures>,
     /// Whether the last line lacks a newline, so that its value may be truncated.
     pub(super) lacks_final_newline: bool,
-    /// Whether any row has a value other than an empty register.
-    pub(super) has_values: bool,
     /// The first line with each kind of warning.
     pub(super) warnings: BTreeMap<RowWarning, u64>,
     /// The last line that was attempted, if the import stopped before the end of the file.

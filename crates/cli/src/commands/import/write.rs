@@ -87,13 +87,23 @@ impl RowWriter<'_> {
         // Usually the counter does not exist yet.
         let mut missing = sum;
         for _ in 0..ATTEMPTS {
-            let added = self.keyspace().add_within(key, missing, Some(sum), Some(sum)).await?.value;
-            let AddOutcome::OutOfBounds { found } = added else { return Ok(()) };
-            if found == sum && self.expires_at.is_none() {
+            let found = match self.keyspace().add_within(key, missing, Some(sum), Some(sum)).await {
+                Ok(added) => match added.value {
+                    AddOutcome::OutOfBounds { found } => found,
+                    AddOutcome::Applied(_) => return Ok(()),
+                },
+                Err(error) if error.reason == Reason::Overflow && !error.may_have_applied() => {
+                    self.keyspace().reset(key).await?;
+                    missing = sum;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            // Until level 10 is enabled, a sum beyond 64 bits is reported as the nearest limit.
+            let is_known = found != i64::MIN && found != i64::MAX;
+            if is_known && found == sum && self.expires_at.is_none() {
                 return Ok(());
             }
-            // A sum beyond 64 bits is reported saturated, so the difference is unknown.
-            let is_known = found != i64::MIN && found != i64::MAX;
             match sum.checked_sub(found).filter(|_| is_known) {
                 Some(difference) => missing = difference,
                 None => {

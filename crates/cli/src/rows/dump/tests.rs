@@ -87,10 +87,22 @@ async fn an_etcd_dump_may_exceed_the_lookahead_and_the_row_limit() {
 
 #[tokio::test]
 async fn only_etcd_may_omit_an_empty_value() {
-    let file = r#"[{"key":"YQ==","create_revision":2,"mod_revision":2,"lease":7},{"key":"Yg=="},
+    let file = r#"[{"key":"YQ==","create_revision":2,"mod_revision":2},{"key":"Yg=="},
         {"key":"Yw==","value":null},{"key":"ZA==","value":"?"}]"#;
-    let found = ["a=", "Lease", "1 LINE_FIELDS", "c=", "2 LINE_BASE64"];
+    let found = ["a=", "1 LINE_FIELDS", "c=", "2 LINE_BASE64"];
     assert_eq!(read(file, "--base64 key,value").await, found);
+}
+
+#[tokio::test]
+async fn a_row_of_etcd_with_a_lease_is_invalid() {
+    let leased = |id: &str| ETCD_ROW.replace('}', &format!(r#","lease":{id}}}"#));
+    let file = ["0", "7", r#""0""#, r#""-7""#].map(leased).join("\n");
+    assert_eq!(
+        read(&file, "--base64 key,value").await,
+        ["a=1", "2 LINE_EXPIRY", "a=1", "4 LINE_EXPIRY"]
+    );
+    assert!(read(&file, "").await.contains(&"4 LINE_EXPIRY".to_string()));
+    assert_eq!(read(r#"{"key":"a","value":1,"lease":7}"#, "").await, ["a=1"]);
 }
 
 #[tokio::test]
