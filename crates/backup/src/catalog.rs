@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::format::{DataFile, Digest, Manifest, Moments, unseal};
 use crate::place::{DATA, FIRST, LATEST, MANIFESTS, Place, manifest_name, number_of};
-use crate::{Damage, Error, Result};
+use crate::{Damage, Error, Result, omitted_transaction};
 
 /// The number of manifests that are read at the same time.
 const READS: usize = 8;
@@ -39,6 +39,9 @@ pub(crate) struct Step {
     has_users: bool,
     keyspaces: Vec<String>,
     omitted: Vec<String>,
+    gaps: Vec<String>,
+    /// The ids of the omitted transactions.
+    undecided: Vec<String>,
     /// The data files, with the ids of their keyspaces.
     pub(crate) files: Vec<(u32, DataFile)>,
 }
@@ -52,6 +55,8 @@ pub struct Chain {
     pub moments: Vec<Moments>,
     /// The keyspaces at its last moment.
     pub keyspaces: Vec<String>,
+    /// One sentence for each reason why its last moment may lack data.
+    pub gaps: Vec<String>,
     /// Whether it has users.
     pub has_users: bool,
     /// Whether its rows and users are encrypted.
@@ -145,9 +150,21 @@ impl Catalog {
         if !manifest.recipients.is_empty() {
             self.recipients.insert(chain, manifest.recipients);
         }
+        let undecided = manifest.undecided.into_iter().map(|omitted| omitted.id).collect();
+        let gaps = manifest.gaps;
         self.steps.insert(
             number,
-            Step { chain, digest, moments, has_users, keyspaces: names, omitted, files },
+            Step {
+                chain,
+                digest,
+                moments,
+                has_users,
+                keyspaces: names,
+                omitted,
+                gaps,
+                undecided,
+                files,
+            },
         );
         Ok(())
     }
@@ -185,6 +202,8 @@ impl Catalog {
             chain.has_users |= step.has_users;
             let Some(moments) = step.moments else { continue };
             chain.keyspaces.clone_from(&step.keyspaces);
+            chain.gaps.clone_from(&step.gaps);
+            chain.gaps.extend(step.undecided.iter().map(|id| omitted_transaction(id)));
             match chain.moments.last_mut() {
                 Some(before) if before.to >= moments.from => before.to = moments.to,
                 _ => chain.moments.push(moments),
@@ -239,6 +258,11 @@ impl Catalog {
             .filter(|name| !step.keyspaces.contains(name))
             .map(String::as_str)
             .collect()
+    }
+
+    /// The reasons why a moment of this backup may lack data, beside those in each [`SavedKeyspace`].
+    pub fn gaps(&self, moment: &Moment) -> &[String] {
+        &self.steps[&moment.manifest].gaps
     }
 
     /// Whether any chain is encrypted, even one whose manifests are damaged.

@@ -25,7 +25,7 @@ use self::undecided::Findings;
 use crate::catalog::{Catalog, read_manifest};
 use crate::format::{Change, Manifest, Moments, Record, Undecided};
 use crate::place::Place;
-use crate::{Error, Result, Selection, folds};
+use crate::{Error, Result, Selection, folds, gaps};
 
 /// A step is written when its records need this much memory.
 pub(crate) const STEP_BYTES: usize = 16 << 20;
@@ -76,12 +76,12 @@ pub struct Saved {
     pub undecided: Vec<String>,
     /// The keyspaces of which unchanged keys were copied again, because the cluster had forgotten their deletes.
     pub recopied: Vec<String>,
-    /// Whether the cluster has an unfinished restore.
-    pub has_restore: bool,
+    /// One sentence for each reason why the moment may lack data. Empty if it is complete.
+    pub gaps: Vec<String>,
     /// Why the cluster has not recorded this save.
     pub unrecorded: Option<latitude_client::Error>,
-    /// The names in the selection that no keyspace has.
-    pub unknown: Vec<String>,
+    /// The excluded names that no keyspace has.
+    pub unknown_excluded: Vec<String>,
 }
 
 /// A running backup. After an error, open a new one.
@@ -91,6 +91,12 @@ pub struct Backup {
     keyspaces: Vec<Followed>,
     /// The names of the keyspaces that are not selected.
     omitted: Vec<String>,
+    /// The selected names that no keyspace has.
+    unknown: Vec<String>,
+    /// Whether the cluster has an unfinished restore.
+    has_restore: bool,
+    /// Whether a node may run 0.6.0, whose watches clamp a counter to 64 bits without a sign of it.
+    may_clamp: bool,
     /// The keyspaces of which earlier runs have added files to the chain.
     with_files: BTreeSet<u32>,
     steps: Steps,
@@ -131,6 +137,8 @@ impl Backup {
         if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
             return Err(latitude_client::Error::new(Reason::NoLeader, status.not_serving).into());
         }
+        let mut members = status.nodes.iter().filter(|node| node.state() != wire::NodeState::Gone);
+        let may_clamp = members.any(|node| node.version != env!("CARGO_PKG_VERSION"));
         let chain = catalog.steps.get(&catalog.last).map(|step| step.chain);
         let chain = catalog.chains().into_iter().find(|of| Some(of.number) == chain);
         let began = chain.and_then(|chain| chain.moments.first().map(|moments| moments.first()));
@@ -164,6 +172,9 @@ impl Backup {
         Ok(Self {
             with_files,
             omitted: Vec::new(),
+            unknown: Vec::new(),
+            has_restore: false,
+            may_clamp,
             client: client.clone(),
             reporter: Reporter::new(client, place, options.every),
             options,
@@ -212,6 +223,8 @@ impl Backup {
         let (is_full, keyspaces) = (self.began.is_none(), self.keyspaces.len());
         self.began.get_or_insert(from);
         self.saved.undecided = self.undecided.iter().map(|omitted| omitted.id.clone()).collect();
+        self.saved.gaps = self.gaps();
+        self.saved.gaps.extend(self.saved.undecided.iter().map(|id| gaps::omitted_transaction(id)));
         self.saved.unrecorded = Box::pin(self.reporter.report(&self.keyspaces, Some(to))).await;
         Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
     }
@@ -261,6 +274,17 @@ impl Backup {
             }
             self.read_during(sleep_until(Instant::now() + BARRIER_PAUSE)).await?;
         }
+    }
+
+    /// The gaps of the current save, without its omitted transactions.
+    fn gaps(&self) -> Vec<String> {
+        let mut found: Vec<_> =
+            self.unknown.iter().map(|name| gaps::unknown_keyspace(name)).collect();
+        if !self.saved.unfolded.is_empty() {
+            found.push(gaps::unconfirmed(&self.saved.unfolded));
+        }
+        found.extend(self.has_restore.then(gaps::unfinished_restore));
+        found
     }
 
     fn has_dropped(&self) -> bool {
@@ -351,7 +375,8 @@ impl Backup {
         for event in changes.events {
             let unknown =
                 "the cluster has a value that this program cannot save: use a newer release";
-            let record = Record::of_event(event).ok_or_else(|| Error::Refused(unknown.into()))?;
+            let record = Record::of_event(event, self.may_clamp)
+                .ok_or_else(|| Error::Refused(unknown.into()))?;
             keyspace.is_whole &= record.change() != Change::Clear;
             if record.change() == Change::Clear
                 && !self.saved.recopied.contains(&keyspace.settings.name)
@@ -389,17 +414,18 @@ impl Backup {
     async fn refresh_keyspaces(&mut self) -> Result<bool> {
         let current = self.client.admin().export_keyspaces().await?;
         let (mut known, mut has_new) = (std::mem::take(&mut self.keyspaces), false);
-        self.saved.has_restore = false;
+        self.has_restore = false;
         self.omitted.clear();
         let Selection { only, excluded } = &self.options.selection;
-        self.saved.unknown = only.iter().chain(excluded).cloned().collect();
+        (self.unknown, self.saved.unknown_excluded) = (only.clone(), excluded.clone());
         for wire::ExportedKeyspace { keyspace_id: id, settings } in current {
             let settings = settings.unwrap_or_default();
             if is_restore_keyspace(&settings.name) {
-                self.saved.has_restore = true;
+                self.has_restore = true;
                 continue;
             }
-            self.saved.unknown.retain(|name| *name != settings.name);
+            self.unknown.retain(|name| *name != settings.name);
+            self.saved.unknown_excluded.retain(|name| *name != settings.name);
             if !self.options.selection.contains(&settings.name) {
                 self.omitted.push(settings.name);
                 continue;
@@ -453,6 +479,7 @@ impl Backup {
             users,
             omitted,
             undecided: if moments.is_some() { self.undecided.clone() } else { Vec::new() },
+            gaps: if moments.is_some() { self.gaps() } else { Vec::new() },
             exact_from,
             newest_change,
             ..Manifest::default()

@@ -64,6 +64,9 @@ pub(crate) struct Manifest {
     /// The transactions that the moments of this step lack.
     #[prost(message, repeated, tag = "14")]
     pub(crate) undecided: Vec<Undecided>,
+    /// One sentence for each other reason why the moments of this step may lack data.
+    #[prost(string, repeated, tag = "15")]
+    pub(crate) gaps: Vec<String>,
 }
 
 /// A transaction that was waiting for a keyspace outside of the backup.
@@ -169,7 +172,7 @@ pub struct Record {
     /// The value of a register, the siblings, the elements of a set, or each field of a map followed by its value.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub parts: Vec<Bytes>,
-    /// The sum of a counter.
+    /// The sum of a counter, or the nearest limit of 64 bits.
     #[prost(sint64, tag = "5")]
     pub sum: i64,
     /// The key's expiry, in Unix milliseconds.
@@ -178,6 +181,9 @@ pub struct Record {
     /// The exclusive end of the cleared keys. `None`: no upper bound.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub end: Option<Bytes>,
+    /// The true sum in decimal, if `sum` is at a limit. `None` there: the saving program or a node could not tell.
+    #[prost(string, optional, tag = "8")]
+    pub exact_sum: Option<String>,
 }
 
 /// The effect of a [`Record`].
@@ -193,8 +199,21 @@ pub enum Change {
 }
 
 impl Record {
-    /// Returns `None` for an event that this version cannot store.
-    pub(crate) fn of_event(event: Event) -> Option<Self> {
+    /// Sets the sum of a counter.
+    #[must_use]
+    pub fn with_sum(self, exact: i128) -> Self {
+        let sum = i64::try_from(exact).unwrap_or(if exact < 0 { i64::MIN } else { i64::MAX });
+        Self { sum, exact_sum: is_limit(sum).then(|| exact.to_string()), ..self }
+    }
+
+    /// Whether `sum` differs from the counter's true sum, or may do so.
+    pub fn is_clamped(&self) -> bool {
+        is_limit(self.sum) && self.exact_sum != Some(self.sum.to_string())
+    }
+
+    /// Returns `None` for an event that this version cannot store. `may_clamp`: a node may report a sum beyond 64 bits
+    /// as the limit.
+    pub(crate) fn of_event(event: Event, may_clamp: bool) -> Option<Self> {
         let (put, clear, delete) = (Self::default(), Change::Clear as i32, Change::Delete as i32);
         let entry = match event {
             Event::Put { entry, .. } => entry,
@@ -223,8 +242,17 @@ impl Record {
             expiry.at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
         };
         let expires_at = entry.expiry.map(since_epoch);
-        Some(Self { key: entry.key, changed: entry.changed.0, parts, sum, expires_at, ..put })
+        let record =
+            Self { key: entry.key, changed: entry.changed.0, parts, sum, expires_at, ..put };
+        Some(match entry.exact_counter {
+            None if may_clamp => record,
+            exact => record.with_sum(exact.unwrap_or(sum.into())),
+        })
     }
+}
+
+fn is_limit(sum: i64) -> bool {
+    matches!(sum, i64::MIN | i64::MAX)
 }
 
 /// The records of a data file that is not written yet.

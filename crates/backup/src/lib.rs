@@ -11,6 +11,7 @@
 //! | `place` | a directory or a bucket, and the names of its files |
 //! | `bucket`, `directory` | the settings, timeouts and writes of each kind of place |
 //! | `create`, `folds` | follow a cluster and write its changes |
+//! | `gaps` | the reasons why a moment is incomplete |
 //! | `snapshot` | write the rows of a salvaged store |
 //! | `catalog` | the manifests of a place, and the files that a moment needs |
 //! | `upkeep` | verify and prune |
@@ -26,6 +27,7 @@ mod folds;
 mod format;
 #[cfg(test)]
 mod fuzz;
+mod gaps;
 mod keys;
 mod place;
 mod selection;
@@ -38,6 +40,7 @@ pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
 pub use create::report::recorded_name;
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
+pub use gaps::omitted_transaction;
 pub use keys::Keys;
 pub use place::Place;
 pub use selection::Selection;

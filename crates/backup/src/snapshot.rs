@@ -41,7 +41,7 @@ impl Snapshot {
         settings: wire::CreateKeyspaceRequest,
     ) -> Result<()> {
         if self.pending.1 > 0 {
-            self.write_step(None, None).await?;
+            self.write_step(Manifest::default()).await?;
         }
         self.keyspaces.push(KeyspaceStep { id, settings, ..KeyspaceStep::default() });
         Ok(())
@@ -52,26 +52,22 @@ impl Snapshot {
         let record = Record { changed: record.changed.min(self.moment.0), ..record };
         self.pending.1 += self.pending.0.push(&record);
         if self.pending.1 >= STEP_BYTES {
-            self.write_step(None, None).await?;
+            self.write_step(Manifest::default()).await?;
         }
         Ok(())
     }
 
-    /// Completes the backup, and returns the size of its data files.
-    pub async fn finish(mut self, users: Option<wire::Accounts>) -> Result<u64> {
-        self.write_step(Some(Moments { from: self.moment.0, to: self.moment.0 }), users).await?;
+    /// Completes the backup, and returns the size of its data files. Each of `gaps` describes data that is missing.
+    pub async fn finish(mut self, users: Option<wire::Accounts>, gaps: Vec<String>) -> Result<u64> {
+        let moments = Some(Moments { from: self.moment.0, to: self.moment.0 });
+        self.write_step(Manifest { moments, users, gaps, ..Manifest::default() }).await?;
         self.steps.finish().await
     }
 
-    async fn write_step(
-        &mut self,
-        moments: Option<Moments>,
-        users: Option<wire::Accounts>,
-    ) -> Result<()> {
+    async fn write_step(&mut self, manifest: Manifest) -> Result<()> {
         let earlier = self.keyspaces.iter().skip(1).map(|_| Records::default());
         let records = earlier.chain([std::mem::take(&mut self.pending).0]).collect();
-        let manifest =
-            Manifest { keyspaces: self.keyspaces.clone(), moments, users, ..Manifest::default() };
+        let manifest = Manifest { keyspaces: self.keyspaces.clone(), ..manifest };
         self.steps.write(manifest, records).await
     }
 }

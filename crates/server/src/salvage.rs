@@ -58,6 +58,11 @@ struct Saved {
 }
 
 impl Report {
+    fn gaps(&self) -> impl Iterator<Item = String> {
+        let more = (self.more_problems > 0).then(|| format!("and {} more", self.more_problems));
+        self.problems.iter().cloned().chain(more)
+    }
+
     fn add(&mut self, problems: impl IntoIterator<Item = String>) {
         for problem in problems {
             match self.problems.len() < PROBLEMS_MAX {
@@ -143,7 +148,7 @@ async fn save(store: &SalvagedStore, args: &SalvageArgs) -> Result<Report, Failu
     }
     let users = salvage.accounts.take().filter(|_| args.users);
     report.users = users.as_ref().map(|accounts| accounts.users.len());
-    backup.finish(users).await?;
+    backup.finish(users, report.gaps().collect()).await?;
     Ok(report)
 }
 
@@ -160,7 +165,8 @@ fn record(key: &Key, row: &ValueRow, value_type: ValueType) -> Record {
     };
     let (key, expires_at) =
         (key.as_bytes().to_vec().into(), row.expires().map(|time| time.unix_ms()));
-    Record { key, changed: row.commit_ts.time.0, parts, sum, expires_at, ..Record::default() }
+    Record { key, changed: row.commit_ts.time.0, parts, expires_at, ..Record::default() }
+        .with_sum(sum)
 }
 
 fn describe(keyspace: &SalvagedKeyspace, rows: &Unreadable) -> String {
@@ -198,11 +204,6 @@ fn print(report: &Report, args: &SalvageArgs, output: &mut Output<'_>) -> std::i
         None if args.users => {}
         None => output.note("users are saved only with --users")?,
     }
-    for problem in &report.problems {
-        output.note(&format!("incomplete: {problem}"))?;
-    }
-    if report.more_problems > 0 {
-        output.note(&format!("incomplete: and {} more", report.more_problems))?;
-    }
+    report.gaps().try_for_each(|gap| output.note(&format!("incomplete: {gap}")))?;
     output.note(&format!("restore the backup with `latitude restore {}`", args.out))
 }

@@ -4,6 +4,7 @@ mod bucket;
 mod encrypted;
 mod faulty_bucket;
 mod history;
+mod incomplete;
 mod keyspaces;
 mod links;
 mod restores;
@@ -170,7 +171,10 @@ async fn a_dropped_keyspace_comes_back_from_its_last_moment() -> Result<()> {
 
         let (_, error) = cli.exits(2, "restore place -k orders").await?;
         let at = error.trim().split_once("--at ").context(error.clone())?.1;
-        cli.ok(&format!("restore place -k orders --as old --at {at} --no-expiry")).await?;
+        let (_, notes) = cli
+            .exits(1, &format!("restore place -k orders --as old --at {at} --no-expiry"))
+            .await?;
+        ensure!(notes.contains("incomplete: the keyspace \"orders\" was dropped"), "{notes}");
         ensure!(cli.ok("export -k old").await? == "a\t1\nb\t2\n");
         let keyspaces = cli.ok("admin keyspace list").await?;
         for (flags, wanted) in
@@ -265,7 +269,9 @@ async fn a_killed_backup_and_a_killed_restore_continue() -> Result<()> {
 
         // The restore keeps its moment, and does not write its first file again.
         let first_row = copy.get("k0000").await?.value;
-        run_all(cli, "put later 1\nbackup create place").await?;
+        cli.ok("put later 1").await?;
+        let (_, notes) = cli.exits(1, "backup create place").await?;
+        ensure!(notes.contains("a restore into the saved cluster was unfinished"), "{notes}");
         let restored = cli.json("restore place -k default --as copy").await?;
         ensure!(restored["moment"] == second["moment"], "{restored}");
         ensure!(

@@ -20,8 +20,10 @@ use serde_json::json;
 
 use self::job::{Job, State};
 use self::plan::Plan;
-use self::replay::Replay;
+use self::replay::{Effect, Replay};
+use self::saturated::Saturated;
 use super::admin::keyspace::placement;
+use super::backup::note_gaps;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -42,6 +44,9 @@ exist, or be empty. A user that exists stays as it is. Keys keep their expiry, a
 
 If the command is interrupted, run it again with the same --keyspace, --as, --at and --no-expiry. It continues where it \
 stopped. Until then, `latitude admin status` warns of the unfinished restore.
+
+It prints the reasons why a backup is incomplete. It restores the rest and exits with 1 if a counter had a sum beyond 64 \
+bits, or if a keyspace was dropped before the next save and may lack its last changes.
 
 Examples:
   latitude restore s3://backups/prod
@@ -100,12 +105,36 @@ struct Restored {
     kept_users: Vec<String>,
     /// Their positions are those of the saved cluster.
     consumers: Vec<String>,
-    /// The keys that lack a part of their value.
+    /// The counters that lack a part of their sum, and the messages about them.
     incomplete: Vec<String>,
-    warnings: Vec<String>,
+    errors: Vec<String>,
+}
+
+impl Restored {
+    fn add_counters(&mut self, saturated: &Saturated, keyspace: &str) {
+        self.incomplete.extend(saturated.names(keyspace));
+        self.errors.extend(saturated.errors(keyspace));
+    }
+
+    /// The other gaps of a plan have already failed their save.
+    fn exit(&self, plan: &Plan) -> Exit {
+        if self.errors.is_empty() && !plan.has_dropped() { Exit::Success } else { Exit::No }
+    }
+
+    /// All messages about data or settings that are missing.
+    fn warnings(&self, plan: &Plan) -> Vec<String> {
+        [&plan.gaps[..], &plan.warnings, &self.errors].concat()
+    }
+
+    fn note_missing(&self, plan: &Plan, output: &mut Output<'_>) -> std::io::Result<()> {
+        note_gaps(&plan.gaps, output)?;
+        plan.warnings.iter().try_for_each(|warning| output.note(&format!("warning: {warning}")))?;
+        self.errors.iter().try_for_each(|error| output.note(&format!("error: {error}")))
+    }
 }
 
 pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    output.outlives_reader = true;
     let connect = || Context::of_command_line().client(&args.connect);
     let (place, client) = (args.from.open(false, args.connect.timeout, output)?, connect()?);
     let place = place.with_keys(args.keys.keys()?);
@@ -120,7 +149,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     let mut plan = Plan::new(&catalog, &args, begun).await?;
     plan.check(&client, &job).await?;
     if args.dry_run {
-        return dry_run(&plan, &place, output).await;
+        return dry_run(&plan, &place, &args, output).await;
     }
 
     let lock = job.claim(&plan).await?;
@@ -149,7 +178,7 @@ pub(super) async fn run(args: RestoreArgs, output: &mut Output<'_>) -> Result<Ex
     };
     job.end().await?;
     report(&plan, &restored, output)?;
-    Ok(if restored.incomplete.is_empty() { Exit::Success } else { Exit::No })
+    Ok(restored.exit(&plan))
 }
 
 async fn restore_users(
@@ -165,7 +194,7 @@ async fn restore_users(
         return Err(Failure::Usage(NO_USERS.into()));
     };
     if args.dry_run {
-        return dry_run(&plan, place, output).await;
+        return dry_run(&plan, place, args, output).await;
     }
     let kept_users = import_users(&client.admin(), accounts).await?;
     report(&plan, &Restored { kept_users, ..Restored::default() }, output)?;
@@ -173,9 +202,20 @@ async fn restore_users(
 }
 
 /// Reads the files of a plan, and reports what it would restore.
-async fn dry_run(plan: &Plan, place: &Place, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    for file in plan.keyspaces.iter().flat_map(|saved| &saved.files) {
-        place.records(file).await?;
+async fn dry_run(
+    plan: &Plan,
+    place: &Place,
+    args: &RestoreArgs,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let mut restored = Restored::default();
+    for saved in &plan.keyspaces {
+        let mut saturated = Saturated::default();
+        for file in &saved.files {
+            Effect::of(place.records(file).await?, plan.moment.time)
+                .check_sums(&mut saturated, args.no_expiry);
+        }
+        restored.add_counters(&saturated, &saved.settings.name);
     }
     let moment = date(plan.moment.time.unix_ms());
     let mut names: Vec<_> =
@@ -187,7 +227,9 @@ async fn dry_run(plan: &Plan, place: &Place, output: &mut Output<'_>) -> Result<
             "moment": moment,
             "keyspaces": names,
             "users": users,
-            "warnings": plan.warnings,
+            "incomplete": plan.gaps,
+            "incomplete_keys": restored.incomplete,
+            "warnings": restored.warnings(plan),
         }))?;
     } else {
         names.extend(users.map(|users| count(users, "user")));
@@ -195,13 +237,9 @@ async fn dry_run(plan: &Plan, place: &Place, output: &mut Output<'_>) -> Result<
         if plan.lacks_users {
             output.note(NO_USERS)?;
         }
-        warn(&plan.warnings, output)?;
+        restored.note_missing(plan, output)?;
     }
-    Ok(Exit::Success)
-}
-
-fn warn(warnings: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
-    Ok(warnings.iter().try_for_each(|warning| output.note(&format!("warning: {warning}")))?)
+    Ok(restored.exit(plan))
 }
 
 async fn prepare(
@@ -250,7 +288,7 @@ async fn restore(
             }
             (records, bytes) = (records + file.records, bytes + file.len);
         }
-        restored.warnings.extend(state.saturated.warnings(&saved.settings.name));
+        restored.add_counters(&state.saturated, &saved.settings.name);
     }
     for saved in &plan.keyspaces {
         keyspace::finish(client, job, &saved.settings).await?;
@@ -277,7 +315,6 @@ async fn import_users(admin: &Admin, accounts: &Accounts) -> Result<Vec<String>,
 
 fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(), Failure> {
     let moment = date(plan.moment.time.unix_ms());
-    let warnings = [&plan.warnings[..], &restored.warnings].concat();
     let names: Vec<&str> = plan.keyspaces.iter().map(|saved| &*saved.settings.name).collect();
     let users = plan.users.as_ref().map(|(time, accounts)| {
         (
@@ -294,7 +331,8 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
             "kept_users": restored.kept_users,
             "incomplete_keys": restored.incomplete,
             "consumers": restored.consumers,
-            "warnings": warnings,
+            "incomplete": plan.gaps,
+            "warnings": restored.warnings(plan),
         }))?);
     }
     if !names.is_empty() {
@@ -307,7 +345,7 @@ fn report(plan: &Plan, restored: &Restored, output: &mut Output<'_>) -> Result<(
         None if plan.lacks_users => output.note(NO_USERS)?,
         None => {}
     }
-    warn(&warnings, output)?;
+    restored.note_missing(plan, output)?;
     if !restored.consumers.is_empty() {
         output.note(&format!(
 "these consumers cannot continue from their positions, so run them with --on-reset rescan: {}", restored.consumers.join(", ")))?;

@@ -31,7 +31,7 @@ async fn a_drop_loses_no_followed_write_even_if_its_name_is_used_again() -> Resu
         for name in ["orders", "default"] {
             let restore =
                 format!("restore place -k {name} --as old-{name} --at {}", moment(&before)?);
-            let (_, notes) = cli.exits(0, &restore).await?;
+            let (_, notes) = cli.exits(i32::from(name == "orders"), &restore).await?;
             ensure!(notes.contains("was dropped") == (name == "orders"), "{name}: {notes}");
             ensure!(cli.ok(&format!("export -k old-{name}")).await? == "k\tkept\n");
         }

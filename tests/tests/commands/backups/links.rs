@@ -40,10 +40,12 @@ async fn without_a_detour_a_backup_names_the_node_that_cannot_confirm_its_writes
     let eu_node = format!("n{}", fixture.number(0).await?);
 
     // The node in eu keeps replying, so only the timeout ends the wait for it.
-    let (saved, notes) = ap.exits(0, &format!("{SAVE} --timeout 5s --output json")).await?;
+    let (saved, notes) = ap.exits(1, &format!("{SAVE} --timeout 5s --output json")).await?;
     let saved: serde_json::Value = serde_json::from_str(&saved)?;
     let unconfirmed = saved["unconfirmed_nodes"].as_array().context("the reply lists nodes")?;
     ensure!(unconfirmed.contains(&json!(eu_node)), "{saved}");
+    ensure!(notes.contains("may lack recent causal") && notes.contains(&eu_node), "{notes}");
+    let (_, notes) = ap.exits(0, "restore place -k shop --as copy --dry-run").await?;
     ensure!(notes.contains("may lack recent causal") && notes.contains(&eu_node), "{notes}");
 
     wan(&fixture)?.heal_all();

@@ -33,25 +33,6 @@ async fn a_restore_and_a_lock_name_a_full_disk() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_names_the_counters_beyond_64_bits() -> Result<()> {
-    with_node("restore-saturated", async |cli, _| {
-        cli.ok("admin keyspace create sums --type counter").await?;
-        let first = [("high", i64::MAX), ("low", -i64::MAX), ("back", i64::MAX)];
-        for adds in [first, [("high", 5), ("low", -5), ("back", -1)]] {
-            for (key, amount) in adds {
-                cli.ok(&format!("add {key} {amount} -k sums")).await?;
-            }
-            cli.ok("backup create place").await?;
-        }
-        let (_, notes) = cli.exits(0, "restore place -k sums --as copy").await?;
-        ensure!(first.map(|(key, _)| notes.contains(key)) == [true, true, false], "{notes}");
-        ensure!(cli.ok("export -k copy").await? == cli.ok("export -k sums").await?);
-        Ok(())
-    })
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn collections_above_the_size_limit_are_restored_whole() -> Result<()> {
     with_node("backup-oversized", async |cli, node| {
         let client = node.client();

@@ -64,7 +64,8 @@ async fn a_single_node_with_a_flipped_bit_gives_its_other_rows_and_can_be_recove
         let (_, notes) = cli.exits(1, "salvage store --out place").await?;
         ensure!(notes.contains("incomplete: the journal"), "{notes}");
         let (new, _new_node) = new_cluster(cli, "new").await?;
-        new.ok("restore place").await?;
+        let (_, notes) = new.exits(0, "restore place").await?;
+        ensure!(notes.contains("incomplete: the journal"), "{notes}");
         ensure!(new.ok("export --prefix k").await? == rows);
 
         let _node = Single::start(&cli.dir.join("store"), node.address(), &["--recover"])?;

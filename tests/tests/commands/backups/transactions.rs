@@ -28,10 +28,12 @@ async fn an_open_transaction_is_omitted_whole_and_the_next_save_has_it() -> Resu
         .await?;
     cli.ok("put later 1 -k shop --level strict").await?;
 
-    let (_, notes) = cli.exits(0, "backup create place --exclude warehouse").await?;
+    let (_, notes) = cli.exits(1, "backup create place --exclude warehouse").await?;
     ensure!(notes.contains(&id), "{notes}");
     cli.ok("put later 2 -k shop --level strict").await?;
-    let during = cli.json("backup create place --exclude warehouse").await?;
+    let (during, _) = cli.exits(1, "backup create place --exclude warehouse --output json").await?;
+    let during: serde_json::Value = serde_json::from_str(&during)?;
+    ensure!(cli.exits(1, "backup verify place").await?.1.contains(&id));
     ensure!(during["omitted_transactions"] == json!([id]), "{during}");
     let (target, _node) = new_cluster(&cli, "target").await?;
     let (_, notes) =
@@ -42,7 +44,8 @@ async fn an_open_transaction_is_omitted_whole_and_the_next_save_has_it() -> Resu
 
     wan.heal_all();
     let live = eventually("the transaction ends", async || rows(&cli).await).await?;
-    let after = cli.json("backup create place --exclude warehouse").await?;
+    let save = async || cli.json("backup create place --exclude warehouse").await;
+    let after = eventually("every node is reachable again", save).await?;
     ensure!(after["omitted_transactions"] == json!([]) && after["full"] == false, "{after}");
     run_all(&target, "admin keyspace drop shop --yes\nadmin keyspace drop stock --yes").await?;
     let (_, notes) = target.exits(0, "restore place --place spread").await?;

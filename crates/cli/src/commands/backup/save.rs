@@ -9,6 +9,7 @@ use latitude_client::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::note_gaps;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -113,8 +114,9 @@ impl Saver {
 pub(super) async fn create(args: CreateArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let saver = Saver::new(&args, output).await?;
     let mut backup = saver.open().await.map_err(|error| of_open(error, output))?;
-    saver.report(&backup.save().await?, output)?;
-    Ok(Exit::Success)
+    let saved = backup.save().await?;
+    saver.report(&saved, output)?;
+    Ok(if saved.gaps.is_empty() { Exit::Success } else { Exit::No })
 }
 
 /// Runs until it is killed, or until a failure that needs the operator.
@@ -191,20 +193,14 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
             "bytes": saved.bytes,
             "unconfirmed_nodes": unfolded,
             "omitted_transactions": saved.undecided,
+            "incomplete": saved.gaps,
         }))?,
     }
-    if !unfolded.is_empty() {
-        output.note(&format!(
-            "warning: the backup may lack recent causal and eventual writes that {} accepted: see `latitude admin \
-             status`",
-            unfolded.join(", ")
-        ))?;
-    }
-    for id in &saved.undecided {
-        output.note(&format!(
-            "warning: the backup has no write of the open transaction {id}, which also uses a keyspace that is not \
-             saved: see `latitude admin transactions`"
-        ))?;
+    note_gaps(&saved.gaps, output)?;
+    if !saved.gaps.is_empty() {
+        output.note(
+            "the rest is saved and can be restored: see `latitude admin status`, and save again",
+        )?;
     }
     for name in &saved.recopied {
         output.note(&format!(
@@ -212,16 +208,11 @@ fn report(saved: &Saved, output: &mut Output<'_>) -> Result<(), Failure> {
              since the last run: see `latitude admin keyspace set --keep-deletes`"
         ))?;
     }
-    for name in &saved.unknown {
-        output.note(&format!("warning: there is no keyspace {name:?}"))?;
+    for name in &saved.unknown_excluded {
+        output.note(&format!("warning: there is no keyspace {name:?} to exclude"))?;
     }
     if let Some(error) = &saved.unrecorded {
         output.note(&format!("warning: the cluster has not recorded this backup, so `admin status` does not show it: {error}"))?;
-    }
-    if saved.has_restore {
-        output.note(
-            "warning: a restore into this cluster is unfinished, so keyspaces may be incomplete: see `latitude admin status`",
-        )?;
     }
     Ok(output.flush()?)
 }

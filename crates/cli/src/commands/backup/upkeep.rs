@@ -4,6 +4,7 @@ use clap::Args;
 use latitude_backup::{Catalog, Chain, Damage, Moments, Place, Pruned};
 use serde_json::{Value as Json, json};
 
+use super::note_gaps;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::place::{IdentityArgs, PlaceArgs};
@@ -49,7 +50,16 @@ async fn catalog(place: &PlaceArgs, output: &mut Output<'_>) -> Result<Catalog, 
 
 pub(super) async fn list(args: ListArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let catalog = catalog(&args.place, output).await?;
-    print_all(&catalog.chains(), chains_table, chain_json, output)?;
+    let chains = catalog.chains();
+    print_all(&chains, chains_table, chain_json, output)?;
+    for Chain { number, gaps, .. } in &chains {
+        for gap in gaps {
+            output.note(&format!(
+                "the last moment of chain {number} is incomplete: {}",
+                printable(gap)
+            ))?;
+        }
+    }
     for damage in catalog.damage() {
         output.note(&format!("warning: {damage}"))?;
     }
@@ -93,6 +103,7 @@ fn chain_json(chain: &Chain) -> Json {
         "users": chain.has_users,
         "encrypted": chain.is_encrypted,
         "keyspaces": chain.keyspaces,
+        "incomplete": chain.gaps,
     })
 }
 
@@ -106,7 +117,8 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
     if catalog.is_encrypted() && args.keys.identity.is_empty() {
         output.note("only the checksums of encrypted files are verified: add --identity to decrypt them too")?;
     }
-    let total = catalog.chains().iter().map(|chain| chain.bytes).fold(0, u64::saturating_add);
+    let chains = catalog.chains();
+    let total = chains.iter().map(|chain| chain.bytes).fold(0, u64::saturating_add);
     let (progress, mut records) = (Progress::new(Some(total), output.format()), 0);
     let damaged = latitude_backup::verify(&catalog, |rows, bytes| {
         progress.set(rows, bytes);
@@ -117,11 +129,14 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
     // Files that are all intact are no backup yet if the first run was interrupted.
     let newest = damaged.is_empty().then(|| catalog.newest()).transpose()?;
     let newest = newest.map(|moment| date(moment.time.unix_ms()));
+    let last_chain = chains.iter().rfind(|chain| !chain.moments.is_empty());
+    let gaps = last_chain.map_or(&[][..], |chain| &chain.gaps);
     match (output.format(), &newest) {
         (Format::Text, Some(newest)) => {
             let records = count(records, "record");
             output
                 .line(&format!("all files are intact: {records}; the newest moment is {newest}"))?;
+            note_gaps(gaps, output)?;
         }
         (Format::Text, None) => {
             damaged.iter().try_for_each(|damage| output.line(&printable(&damage.to_string())))?;
@@ -133,10 +148,10 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
             let json =
                 |Damage { file, problem }: &Damage| json!({ "file": file, "problem": problem });
             let damaged: Vec<_> = damaged.iter().map(json).collect();
-            output.json(&json!({ "records": records, "newest": newest, "damaged": damaged }))?;
+            output.json(&json!({ "records": records, "newest": newest, "damaged": damaged, "incomplete": gaps }))?;
         }
     }
-    Ok(if newest.is_some() { Exit::Success } else { Exit::No })
+    Ok(if newest.is_some() && gaps.is_empty() { Exit::Success } else { Exit::No })
 }
 
 pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {

@@ -42,13 +42,6 @@ pub(super) struct State {
     pub(super) saturated: Saturated,
 }
 
-impl State {
-    /// Forgets the faults of the keys that a later file replaces.
-    pub(super) fn forget(&mut self, is_replaced: impl Fn(&[u8]) -> bool) {
-        self.saturated.keys.retain(|key| !is_replaced(key));
-    }
-}
-
 /// A restore, which may not have begun.
 pub(super) struct Job(Keyspace);
 

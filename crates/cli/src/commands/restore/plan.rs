@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use latitude_backup::{Catalog, Moment, SavedKeyspace};
+use latitude_backup::{Catalog, Moment, SavedKeyspace, omitted_transaction};
 use latitude_client::wire::Accounts;
 use latitude_client::{Client, Timestamp};
 
 use super::job::Job;
 use super::{RestoreArgs, keyspace};
 use crate::failure::Failure;
-use crate::message::printable;
 use crate::text::date;
 
 /// The content of a restore.
@@ -21,7 +20,9 @@ pub(super) struct Plan {
     pub(super) users: Option<(Timestamp, Accounts)>,
     /// Whether users are wanted, and the backup has none.
     pub(super) lacks_users: bool,
-    /// Describes the data that the cluster had at the moment, and that the backup may lack, and omitted settings.
+    /// The reasons why the backup may lack data that the cluster had at the moment.
+    pub(super) gaps: Vec<String>,
+    /// Describes the keyspaces that were excluded from the backup, and omitted settings.
     pub(super) warnings: Vec<String>,
 }
 
@@ -67,14 +68,10 @@ impl Plan {
             )
         });
         let undecided: BTreeSet<_> = keyspaces.iter().flat_map(|saved| &saved.undecided).collect();
-        let undecided = undecided.into_iter().map(|id| {
-            format!(
-                "the transaction {} was open during the save, so none of its writes is restored, even if it has \
-                 committed since",
-                printable(id)
-            )
-        });
-        let warnings = dropped.chain(omitted).chain(undecided).collect();
+        let undecided = undecided.into_iter().map(|id| omitted_transaction(id));
+        let stored = catalog.gaps(&moment).iter().cloned();
+        let (gaps, warnings) =
+            (stored.chain(dropped).chain(undecided).collect(), omitted.collect());
         for SavedKeyspace { settings, .. } in &mut keyspaces {
             if let Some(name) = &args.rename {
                 settings.name.clone_from(name);
@@ -87,7 +84,19 @@ impl Plan {
         }
         let wants_users = args.keyspace.is_none() && !args.no_users;
         let users = if wants_users { catalog.users(&moment).await? } else { None };
-        Ok(Self { moment, keyspaces, lacks_users: wants_users && users.is_none(), users, warnings })
+        Ok(Self {
+            moment,
+            keyspaces,
+            lacks_users: wants_users && users.is_none(),
+            users,
+            gaps,
+            warnings,
+        })
+    }
+
+    /// Whether a keyspace was dropped before the next save. Unlike the other gaps, no save has reported this one.
+    pub(super) fn has_dropped(&self) -> bool {
+        self.keyspaces.iter().any(|saved| saved.dropped)
     }
 
     /// Fails if a keyspace or a role is in the way, or if the cluster rejects a setting that the restore cannot omit. It

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::job::State;
 use super::load;
+use super::saturated::Saturated;
 use crate::commands::import::window::Window;
 use crate::commands::import::write::{Writer, time_until};
 use crate::failure::Failure;
@@ -38,7 +39,7 @@ pub(super) struct Replay {
 
 /// The net effect of a file up to a moment.
 #[derive(Default, PartialEq, Debug)]
-struct Effect {
+pub(super) struct Effect {
     /// The spans whose keys are deleted, unless they are in `last`.
     cleared: Vec<(Bytes, Option<Bytes>)>,
     /// The last record of each key.
@@ -46,7 +47,7 @@ struct Effect {
 }
 
 impl Effect {
-    fn of(records: Vec<Record>, moment: Timestamp) -> Self {
+    pub(super) fn of(records: Vec<Record>, moment: Timestamp) -> Self {
         let mut effect = Self::default();
         for record in records.into_iter().filter(|record| record.changed <= moment.0) {
             if record.change() != Change::Clear {
@@ -62,6 +63,23 @@ impl Effect {
         }
         effect
     }
+
+    /// Updates the counters of the keyspace that a restore cannot write exactly.
+    pub(super) fn check_sums(&self, saturated: &mut Saturated, no_expiry: bool) {
+        let is_cleared = |key: &[u8]| {
+            let mut spans = self.cleared.iter();
+            spans.any(|(start, end)| {
+                &start[..] <= key && end.as_ref().is_none_or(|end| key < &end[..])
+            })
+        };
+        saturated.forget(|key| self.last.contains_key(key) || is_cleared(key));
+        let live = self.last.values().filter(|record| !has_expired(record, no_expiry));
+        live.for_each(|record| saturated.check(record));
+    }
+}
+
+fn has_expired(record: &Record, no_expiry: bool) -> bool {
+    !no_expiry && record.expires_at.is_some_and(|at| time_until(at).is_zero())
 }
 
 impl Replay {
@@ -87,7 +105,7 @@ impl Replay {
     }
 
     /// Returns the number of rows that have expired. `on_row` gets the number of finished rows. `state` gets the
-    /// keys that lack a part of their value.
+    /// counters whose sum does not fit.
     pub(super) async fn apply(
         &self,
         records: Vec<Record>,
@@ -95,12 +113,12 @@ impl Replay {
         state: &mut State,
         on_row: impl Fn(u64),
     ) -> Result<u64, Failure> {
-        let Effect { cleared, last } = Effect::of(records, self.moment);
-        state.forget(|key| last.contains_key(key));
+        let effect = Effect::of(records, self.moment);
+        effect.check_sums(&mut state.saturated, self.no_expiry);
+        let Effect { cleared, last } = effect;
         for (start, end) in cleared {
             // No key sorts after this end.
             let end = end.unwrap_or_else(|| vec![0xff; latitude_types::KEY_LEN_MAX + 1].into());
-            state.forget(|key| (&start[..]..&end[..]).contains(&key));
             let mut next = Some(Scan::span(start, end).keys_only());
             while let Some(scan) = next {
                 let page = self.keyspace.scan_entries(scan).await?.value;
@@ -118,11 +136,8 @@ impl Replay {
         let mut expired = 0;
         let writes = last.into_values().map(|record| {
             let expires_at = record.expires_at.filter(|_| !self.no_expiry);
-            let has_expired = expires_at.is_some_and(|at| time_until(at).is_zero());
+            let has_expired = has_expired(&record, self.no_expiry);
             expired += u64::from(has_expired);
-            if !has_expired {
-                state.saturated.check(&record.key, record.sum);
-            }
             let size = record.key.len() + record.parts.iter().map(Bytes::len).sum::<usize>();
             (size, async move {
                 let key = record.key.clone();
