@@ -96,7 +96,7 @@ fn not_added(sum: i64, amount: i64, min: Option<i64>, max: Option<i64>) -> Strin
     let violation = match (min, max) {
         (Some(min), _) if is_below(min) => format!("below the minimum {min}"),
         (_, Some(max)) => format!("above the maximum {max}"),
-        // A sum beyond 64 bits is reported saturated, so the arithmetic may not show the violation.
+        // Until level 10 is enabled, a sum beyond 64 bits is reported as the limit, which may hide the violation.
         (_, None) => "below the minimum".to_string(),
     };
     let sign = if amount < 0 { '-' } else { '+' };

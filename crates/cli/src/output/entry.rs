@@ -13,6 +13,9 @@ use crate::text::date;
 
 /// An entry on one line. `with_value: false` prints only the key.
 pub(crate) fn entry_line(form: KeyForm, entry: &Entry, with_value: bool) -> String {
+    if let Some(sum) = entry.exact_counter {
+        return format!("{}\t{sum}", form.line(&entry.key));
+    }
     match &entry.value {
         EntryValue::Typed(typed) => value_row(form, &entry.key, typed),
         _ => row_line(form, &entry.key, entry.bytes().filter(|_| with_value).map(AsRef::as_ref)),
@@ -31,6 +34,10 @@ pub(crate) fn entry_json(form: KeyForm, entry: &Entry, with_value: bool) -> Json
             row_json(form, key, Some(&Value { bytes, version: *version }), with_value)
         }
     };
+    if let Some(sum) = entry.exact_counter {
+        // JSON libraries would round such a number.
+        object["value"] = json!(sum.to_string());
+    }
     add_expiry(&mut object, entry.expiry.as_ref());
     object
 }
