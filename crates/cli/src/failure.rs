@@ -224,6 +224,9 @@ impl Failure {
             Reason::TokenInvalid | Reason::TokenForeign | Reason::TokenFromFuture => {
                 "start a new session: use another --session file, or remove this one"
             }
+            Reason::SessionReset => {
+                "repeat the command if it may miss earlier writes: it then uses a new session"
+            }
             Reason::NoQuorum => "check which nodes are reachable with `latitude admin nodes`",
             Reason::DeadlinePast | Reason::DeadlineExceeded => {
                 "the request had no effect; check which nodes are reachable with `latitude admin nodes`, or raise \

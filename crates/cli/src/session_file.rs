@@ -79,7 +79,7 @@ impl SessionFile {
     /// If the file cannot be updated. The message states that the request succeeded, and includes the token.
     pub(crate) fn save(&mut self) -> Result<(), Failure> {
         let token = self.session.token();
-        if token == self.saved && self.session.check().is_ok() {
+        if token == self.saved {
             return Ok(());
         }
         self.saved = self.join_and_replace().with_context(|| {
@@ -94,7 +94,6 @@ impl SessionFile {
 
     /// Merges the file's token into the session and replaces the file. Returns the merged token.
     fn join_and_replace(&self) -> anyhow::Result<Option<String>> {
-        self.session.check()?;
         let mut locked = lock(&self.path)?;
         let others = read(&mut locked, &self.path).map_err(|failure| anyhow!("{failure}"))?;
         // The session continues the saved token. A join with it would restore the dependencies that nodes have removed.

@@ -73,6 +73,7 @@ pub(super) async fn poll(
             Ok(status) => match status.health {
                 Some(health) if !health.problems.is_empty() => health.problems.join("; "),
                 Some(_) => "some ranges have too few replicas".into(),
+                None if !status.not_serving.is_empty() => status.not_serving,
                 None => "the node is starting, or has not joined a cluster".into(),
             },
             Err(error) if !is_over && error.is_retryable() => error.message,
