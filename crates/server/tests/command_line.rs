@@ -49,7 +49,7 @@ fn version_shows_the_commit_the_store_format_and_the_feature_level() {
     let commit = option_env!("LATITUDE_COMMIT").unwrap_or("unknown");
     let first = latitude(&["--version"]).1;
     assert_eq!(first, concat!("latitude ", env!("CARGO_PKG_VERSION"), "\n"));
-    let expected = format!("{first}commit         {commit}\nstore format   3\nfeature level  9\n");
+    let expected = format!("{first}commit         {commit}\nstore format   3\nfeature level  10\n");
     assert_eq!((code, out), (0, expected));
 }
 
