@@ -243,7 +243,7 @@ impl Keyspace {
         let aggregate = page.aggregate.filter(|_| rest.as_ref() != Some(scan));
         let mut aggregate =
             Aggregate::from_wire(aggregate.ok_or_else(|| unexpected_reply("aggregate", false))?)?;
-        aggregate.merge(report);
+        aggregate.try_merge(report)?;
         aggregate.keep_top(reduce.0.top as usize);
         aggregate.snapshot = page.snapshot;
         let (receipt, attempts) = (receipt(served.reply.receipt), served.attempts);

@@ -200,8 +200,12 @@ impl Cache {
     }
 }
 
-/// The entry with its remaining time at this Unix time. `None` if it is about to expire.
+/// The entry with its remaining time at this Unix time. `None` if it is about to expire, or if it is a
+/// counter beyond 64 bits, whose read must fail.
 fn current(entry: &Entry, now_ms: u64) -> Option<Entry> {
+    if entry.exact_counter.is_some() {
+        return None;
+    }
     let mut entry = entry.clone();
     if let Some(expiry) = &mut entry.expiry {
         let now = std::time::UNIX_EPOCH + Duration::from_millis(now_ms);

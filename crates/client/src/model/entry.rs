@@ -34,6 +34,9 @@ pub struct Entry {
     ///
     /// [`Keyspace::get_many`]: crate::Keyspace::get_many
     pub changed: Timestamp,
+    /// The sum of a counter that does not fit into 64 bits. `value` then has only the nearest limit. Only watches
+    /// report such a counter: a read of it fails with [`Reason::Overflow`].
+    pub exact_counter: Option<i128>,
 }
 
 /// The value of an [`Entry`].
@@ -141,6 +144,7 @@ impl Entry {
             version: row.version,
             expiry: expiry.map(Expiry::from_wire).transpose()?,
             changed: Timestamp::ZERO,
+            exact_counter: None,
         })
     }
 }
@@ -169,7 +173,7 @@ impl KeyState {
             TypedValue::Register(bytes) => EntryValue::Register(bytes?),
             typed => EntryValue::Typed(typed),
         };
-        Some(Entry { key, value, version: version?, expiry, changed })
+        Some(Entry { key, value, version: version?, expiry, changed, exact_counter: None })
     }
 }
 

@@ -27,7 +27,8 @@ pub struct Held {
 pub enum TypedValue {
     /// The bytes of a register, or `None` if the key does not exist.
     Register(Option<Bytes>),
-    /// The sum of a counter, or 0 if the key does not exist. Saturates at the limits of `i64`.
+    /// The sum of a counter, or 0 if the key does not exist. In a watch event, check
+    /// [`Entry::exact_counter`](crate::Entry::exact_counter).
     Counter(i64),
     /// The elements of a set, in byte order.
     Set(Vec<Bytes>),
@@ -66,7 +67,8 @@ pub struct Sibling {
 pub struct Added {
     /// The new version of the counter.
     pub version: WriteTime,
-    /// The sum after the add. `None` for a causal or eventual add, which does not go through the Raft log.
+    /// The sum after the add. `None` for a causal or eventual add, which does not go through the Raft log, and for a sum
+    /// beyond 64 bits.
     pub sum: Option<i64>,
 }
 

@@ -96,8 +96,17 @@ impl FromWire<v1::Event> for Event {
         let changed = Timestamp(changed);
         Ok(match kind {
             v1::EventKind::Put => {
+                let digits = typed
+                    .as_ref()
+                    .map(|typed| &typed.exact_counter)
+                    .filter(|digits| !digits.is_empty());
+                let exact_counter = digits.map(|digits| digits.parse()).transpose();
+                let exact_counter = exact_counter.map_err(|_| unexpected_reply("watch", false))?;
                 let row = Row::from_wire(v1::Row { key, value, version, typed, expiry: None })?;
-                Self::Put { entry: Entry { changed, ..Entry::of_row(row, expiry)? }, merged }
+                Self::Put {
+                    entry: Entry { changed, exact_counter, ..Entry::of_row(row, expiry)? },
+                    merged,
+                }
             }
             v1::EventKind::Delete | v1::EventKind::Expire => {
                 let version = version.ok_or_else(|| unexpected_reply("watch", false))?;

@@ -165,7 +165,14 @@ fn merge(stored: Vec<Entry>, own: OwnWrites, scan: &Scan) -> Vec<Entry> {
         let version = WriteTime::of_log_write(CommitTimestamp::ZERO, 0);
         by_key.insert(
             key.to_vec(),
-            Entry { key, value, version, expiry: None, changed: Timestamp::ZERO },
+            Entry {
+                key,
+                value,
+                version,
+                expiry: None,
+                changed: Timestamp::ZERO,
+                exact_counter: None,
+            },
         );
     }
     let entries = by_key.into_values();
