@@ -27,8 +27,7 @@
 //!   soon as any attempt may have taken effect, even if later attempts were rejected.
 //! - An operation ends by its deadline. A single unresponsive node does not use up the whole timeout.
 //! - An operation uses a weaker level only if you allow it with [`Keyspace::with_accept`].
-//! - A request with a TTL, a lock, a watch or several keys is never sent to a node that is too old for it. It
-//!   fails with [`Reason::NotEnabled`].
+//! - The client avoids nodes that are older than 0.6.0. If all are, a request fails with [`Reason::NotEnabled`].
 //! - A session keeps the dependencies of all its replies.
 //! - A client binds to the cluster of the first seed that replies, and checks every connection against it.
 //! - One reachable seed is enough: it forwards commands if the advertised addresses of the nodes are

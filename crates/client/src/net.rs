@@ -3,7 +3,6 @@
 pub(crate) mod addresses;
 pub(crate) mod connection;
 pub(crate) mod distance;
-pub(crate) mod feature;
 pub(crate) mod ids;
 pub(crate) mod link;
 pub(crate) mod pace;
@@ -12,3 +11,4 @@ pub(crate) mod race;
 pub(crate) mod routes;
 pub(crate) mod stopwatch;
 pub(crate) mod transport;
+pub(crate) mod version;

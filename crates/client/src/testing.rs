@@ -31,7 +31,6 @@ use self::process::Process;
 use crate::api::client::Client;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const START_OLD_NODE: &str = include_str!("testing/start_old_node.sh");
 
 /// Starts the program in `LATITUDE_BIN`, or else `latitude`, and waits until it serves requests.
 pub async fn node() -> io::Result<Node> {
@@ -59,13 +58,7 @@ impl Node {
     pub async fn start(program: impl AsRef<OsStr>) -> io::Result<Self> {
         let args = ["start", "--fixture", "--listen=127.0.0.1:0", "--log-level=off"];
         let mut process = Process::spawn(program.as_ref(), &args)?;
-        let mut ready = process.reply().await;
-        if ready.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
-            let args = [OsStr::new("-c"), OsStr::new(START_OLD_NODE), program.as_ref()];
-            process = Process::spawn(OsStr::new("/bin/sh"), &args)?;
-            ready = process.reply().await;
-        }
-        let address: String = serde_json::from_value(ready?["address"].take())?;
+        let address: String = serde_json::from_value(process.reply().await?["address"].take())?;
         process.register(&address);
         let (sender, served) = oneshot::channel();
         let seed = address.clone();

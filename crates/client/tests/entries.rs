@@ -1,13 +1,13 @@
-//! TTLs, reads of several keys and transactions, and nodes that are too old for them.
+//! TTLs, reads of several keys and transactions.
 
 use std::time::{Duration, SystemTime};
 
 use latitude_client::wire::command::Operation as Wire;
 use latitude_client::{
-    Error, Level, Operation, Reason, Scan, Timestamp, TransactOutcome, Transaction, Tx, wire,
+    Error, Level, Operation, Reason, Scan, Timestamp, TransactOutcome, Transaction, wire,
 };
 
-use crate::support::{Act, Cluster, NODES, address};
+use crate::support::{Act, Cluster};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -65,69 +65,6 @@ async fn bad_arguments_are_rejected_before_anything_is_sent() {
     assert_rejected(keys.watch_key("").await, Reason::KeyEmpty);
     assert_rejected(keys.watch_span("b", Some("a")).await, Reason::ScanSpanEmpty);
     assert_eq!((cluster.seen().len(), cluster.locates()), (0, 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_old_node_receives_none_of_the_new_requests() {
-    let cluster = Cluster::start().await;
-    NODES.into_iter().for_each(|node| cluster.set_feature_level(node, 0));
-    let client = cluster.client();
-    let keys = client.keyspace("default");
-    assert_rejected(keys.clone().with_ttl(MINUTE).put("k", "v").await, Reason::NotEnabled);
-    assert_rejected(keys.get_many(["a", "b"]).await, Reason::NotEnabled);
-    assert_rejected(keys.transact(Transaction::new().delete("k")).await, Reason::NotEnabled);
-    assert_rejected(keys.watch("").await, Reason::NotEnabled);
-    assert_rejected(client.locks().lock("job", MINUTE).await, Reason::NotEnabled);
-    assert_rejected(client.locks().observe("job").await, Reason::NotEnabled);
-    let grouped = wire::CreateKeyspaceRequest { group_separator: "/".into(), ..Default::default() };
-    assert_rejected(client.admin().create_keyspace(grouped).await, Reason::NotEnabled);
-    let expiring = wire::AlterKeyspaceRequest { default_ttl_ms: Some(9), ..Default::default() };
-    assert_rejected(client.admin().alter_keyspace(expiring).await, Reason::NotEnabled);
-    let limited = wire::AlterKeyspaceRequest { max_size_bytes: Some(9), ..Default::default() };
-    assert_rejected(client.admin().alter_keyspace(limited).await, Reason::NotEnabled);
-    assert_eq!((cluster.seen().len(), cluster.take_admin_calls()), (0, vec![]));
-
-    client.admin().create_keyspace(Default::default()).await.unwrap();
-    keys.put("k", "v").await.unwrap();
-    assert_eq!(keys.get_entry("k").await.unwrap().value.unwrap().expiry, None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn no_scan_runs_unprotected_at_an_old_node() {
-    let cluster = Cluster::start().await;
-    NODES.into_iter().for_each(|node| cluster.set_feature_level(node, 6));
-    let keys = &cluster.client().keyspace("default").with_level(Level::Strict);
-    assert!(!keys.scan_entries(Scan::all()).await.unwrap().value.snapshot);
-    assert_rejected(keys.scan(Scan::all().snapshot()).await, Reason::NotEnabled);
-    let book = |tx: Tx| async move {
-        tx.scan(keys, Scan::all()).await?;
-        tx.put(keys, "k", "v");
-        Ok(())
-    };
-    assert_rejected(keys.transaction(book).await, Reason::NotEnabled);
-
-    // A newer node may serve the scan, and an older one get the commit.
-    let add_mark = Act::Change(|reply| {
-        if let Some(wire::reply::Result::Scan(page)) = &mut reply.result {
-            page.marks.push(wire::SpanMark::default());
-        }
-    });
-    cluster.set_default(1, add_mark);
-    assert_rejected(keys.transaction(book).await, Reason::NotEnabled);
-    assert!(
-        cluster.seen().iter().all(|seen| matches!(seen.command.operation, Some(Wire::Scan(_))))
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_with_an_older_version_receives_no_ttl() {
-    let cluster = Cluster::start().await;
-    let keys = cluster.client().keyspace("default").with_ttl(MINUTE);
-    keys.put("k", "1").await.unwrap();
-    NODES.into_iter().for_each(|node| cluster.set_feature_level(node, 4));
-    cluster.net.cut(&address(1));
-    assert_eq!(keys.put("k", "2").await.unwrap_err().reason, Reason::NotEnabled);
-    assert_eq!(cluster.applied(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ mod client;
 mod entries;
 mod layers;
 mod locks;
+mod old_nodes;
 mod overload;
 mod replacements;
 mod seeds;

@@ -23,7 +23,6 @@ mod names;
 pub mod net;
 mod operation;
 mod rate;
-mod scan;
 mod stages;
 mod status;
 

@@ -76,19 +76,6 @@ impl Operation {
         WireTraits { name, class, data_len }
     }
 
-    /// The name of the feature that the operation uses, if that needs feature level 6.
-    pub fn feature_of_level_6(&self) -> Option<&'static str> {
-        const EDITS: &str = "edits of several elements or fields";
-        match self {
-            Self::Touch(_) | Self::Persist(_) => Some("touch and persist"),
-            Self::GetPart(_) => Some("partial reads of sets and maps"),
-            Self::Edit(_) => Some(EDITS),
-            Self::Commit(_) => Some("transactions on any keys"),
-            Self::Transact(op) => op.edits().next().map(|_| EDITS),
-            _ => None,
-        }
-    }
-
     /// The first key that the operation names, or the start of its span.
     pub fn first_key(&self) -> Option<&Bytes> {
         Some(match self {

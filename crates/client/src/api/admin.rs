@@ -15,7 +15,6 @@ use tonic::{Response, Status};
 
 use crate::api::client::{Client, IntoRead};
 use crate::model::answer::unexpected_reply;
-use crate::net::feature::{EDITS_LEVEL, SIZES_LEVEL, VERSIONS_LEVEL, not_enabled};
 use crate::net::link::{Link, attempt_timeout};
 use crate::net::race::race;
 use crate::net::transport::Channel;
@@ -40,8 +39,6 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
-    /// The feature that the call uses and its level, if an old node would ignore or misreport the call.
-    feature: Option<(&'static str, u32)>,
 }
 
 /// Whether a call may be retried when its outcome is unknown.
@@ -57,22 +54,7 @@ enum Repeat {
 
 impl Admin {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, feature: None }
-    }
-
-    /// A client for a call that may set a default TTL, a group separator or the time to keep deletes.
-    fn for_keyspace_options(&self, are_set: bool) -> Self {
-        let feature = are_set.then_some(("default TTLs, groups and kept deletes", VERSIONS_LEVEL));
-        Self { client: self.client.clone(), feature }
-    }
-
-    fn for_size_limit(&self, bytes: u64) -> Self {
-        let feature = (bytes != 0).then_some(("size limits", SIZES_LEVEL)).or(self.feature);
-        Self { client: self.client.clone(), feature }
-    }
-
-    fn for_backup_records(&self) -> Self {
-        Self { client: self.client.clone(), feature: Some(("records of backups", EDITS_LEVEL)) }
+        Self { client }
     }
 
     /// Initializes a cluster from the first node that replies and its `--join` list. Waits up to `wait`
@@ -116,12 +98,7 @@ impl Admin {
         &self,
         request: v1::CreateKeyspaceRequest,
     ) -> Result<v1::KeyspaceStatus> {
-        let v1::CreateKeyspaceRequest { default_ttl_ms, keep_deletes_ms, .. } = request;
-        let this = self.for_keyspace_options(
-            default_ttl_ms != 0 || keep_deletes_ms != 0 || !request.group_separator.is_empty(),
-        );
-        let this = this.for_size_limit(request.max_size_bytes);
-        let reply = this.change(Repeat::Unsafe, request, |mut admin, request| {
+        let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.create_keyspace(request).await })
         });
         reply.await?.keyspace.ok_or_else(|| unexpected_reply("create_keyspace", true))
@@ -179,9 +156,7 @@ impl Admin {
     /// Lists the oldest open transactions, and the ranges that they wait for.
     pub async fn transactions(&self) -> Result<v1::ListTransactionsReply> {
         self.read(v1::ListTransactionsRequest {}, |mut admin, request| {
-            Box::pin(async move {
-                admin.list_transactions(request).await.map_err(incident::explain_unknown_call)
-            })
+            Box::pin(async move { admin.list_transactions(request).await })
         })
         .await
     }
@@ -339,9 +314,8 @@ impl Admin {
     /// Fails if a keyspace with these settings could not be created, unless the only reason is that it exists.
     #[doc(hidden)]
     pub async fn check_keyspace(&self, settings: v1::CreateKeyspaceRequest) -> Result<()> {
-        let this = self.for_size_limit(settings.max_size_bytes);
         let request = v1::ExportKeyspacesRequest { check: Some(settings) };
-        let reply = this.read(request, |mut admin, request| {
+        let reply = self.read(request, |mut admin, request| {
             Box::pin(async move { admin.export_keyspaces(request).await })
         });
         reply.await.map(drop)
@@ -362,8 +336,7 @@ impl Admin {
 
     /// Records the progress of a backup. The cluster then reports its age, and keeps the deletions that it needs.
     pub async fn record_backup(&self, request: v1::RecordBackupRequest) -> Result<()> {
-        let checked = self.for_backup_records();
-        let reply = checked.change(Repeat::Safe, request, |mut admin, request| {
+        let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.record_backup(request).await })
         });
         reply.await.map(drop)
@@ -372,8 +345,7 @@ impl Admin {
     /// Removes the record of a backup. Returns whether there was one.
     pub async fn forget_backup(&self, place: &str) -> Result<bool> {
         let request = v1::ForgetBackupRequest { place: place.into() };
-        let checked = self.for_backup_records();
-        let reply = checked.change(Repeat::Safe, request, |mut admin, request| {
+        let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.forget_backup(request).await })
         });
         Ok(reply.await?.found)
@@ -403,10 +375,7 @@ impl Admin {
         request: v1::AlterKeyspaceRequest,
     ) -> Result<v1::KeyspaceStatus> {
         let name = request.name.clone();
-        let this =
-            self.for_keyspace_options(request.default_ttl_ms.or(request.keep_deletes_ms).is_some());
-        let this = this.for_size_limit(request.max_size_bytes.unwrap_or(0));
-        let reply = this.change(Repeat::Safe, request, |mut admin, request| {
+        let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.alter_keyspace(request).await })
         });
         let altered =
@@ -559,15 +528,10 @@ impl Admin {
         let mut links = self.client.inner.candidate_links()?;
         while !links.is_empty() {
             // Once a node has replied, a dead one must not delay its error or the next round.
-            let (link, feature_level) = match greet(&links, std::mem::take(&mut patience)).await {
-                Ok((number, feature_level)) => (links.remove(number), feature_level),
+            let link = match greet(&links, std::mem::take(&mut patience)).await {
+                Ok(number) => links.remove(number),
                 Err(error) => return Err(last.unwrap_or(error)),
             };
-            if let Some((feature, _)) = self.feature.filter(|(_, level)| feature_level < *level) {
-                // An earlier node may have applied the call.
-                let rejected = not_enabled(link.address(), feature);
-                return Err(last.filter(Error::may_have_applied).unwrap_or(rejected));
-            }
             let error = match link.unary(timeout, call(link.admin(), request.clone())).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
@@ -586,15 +550,15 @@ impl Admin {
     }
 }
 
-/// Returns the index and the feature level of the first node that replies to `Hello`. While no node replies and one
+/// Returns the index of the first node that replies to `Hello`. While no node replies and one
 /// is silent, it tries again for `patience`.
-async fn greet(links: &[Arc<Link>], patience: Duration) -> Result<(usize, u32)> {
+async fn greet(links: &[Arc<Link>], patience: Duration) -> Result<usize> {
     let (began, mut silences) = (Instant::now(), 0);
     loop {
         let (sent_at, left) = (Instant::now(), patience.saturating_sub(began.elapsed()));
         let hellos = links.iter().enumerate().map(|(number, link)| async move {
             let limit = attempt_timeout(link, silences).min(left).max(attempt_timeout(link, 0));
-            link.hello(limit).await.map(|hello| (number, hello.feature_level))
+            link.hello(limit).await.map(|_| number)
         });
         let failures = match race(hellos.collect()).await {
             Ok(greeted) => return Ok(greeted),

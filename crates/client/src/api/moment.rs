@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::api::client::Inner;
 use crate::api::run::{Call, Served};
+use crate::model::answer::unexpected_reply;
 use crate::model::session::Session;
 use crate::model::written_keys::WrittenKeys;
 
@@ -94,14 +95,11 @@ impl Moment {
     ) -> Result<Served> {
         let choosing = Some(self.choosing.lock().await).filter(|_| self.opaque().is_empty());
         if !self.is_lost() {
-            let served = client.run_at_level(call, started, deadline, false).await;
-            match served.and_then(|served| Ok(self.accept(&served.reply)?.then_some(served))) {
-                Ok(Some(served)) => return Ok(served),
-                Err(error) if self.is_required || error.reason != Reason::NotEnabled => {
-                    return Err(error);
-                }
-                _ => self.abandon(),
+            let served = client.run_at_level(call, started, deadline, false).await?;
+            if self.accept(&served.reply)? {
+                return Ok(served);
             }
+            self.abandon();
         }
         drop(choosing);
         if self.is_required {
@@ -115,11 +113,7 @@ impl Moment {
 
     /// Takes the moment of a reply, and returns whether the function may see its result.
     fn accept(&self, reply: &v1::Reply) -> Result<bool> {
-        // HAZARD: an older node ignores the moment, and returns current rows.
-        let Some(echo) = &reply.moment else {
-            let message = "a node runs a version without `read`: upgrade all nodes of the cluster";
-            return Err(Error::new(Reason::NotEnabled, message));
-        };
+        let echo = reply.moment.as_ref().ok_or_else(|| unexpected_reply("read", false))?;
         let mut state = self.state.lock();
         if !state.is_lost {
             state.opaque = echo.moment.clone();

@@ -314,24 +314,18 @@ impl Scan {
         };
         let call =
             Call { target: self.target(), ..Call::read("scan", keyspace, &self.start, &operation) };
-        let served = keyspace.client().inner.run(&call, started, keyspace.deadline(started)).await;
-        let mut served = served.map_err(|error| match error.reason {
-            // An older node does not know the operation.
-            Reason::Malformed if is_query => Error::new(
-                Reason::NotEnabled,
-                "a node runs a version without filters and aggregates: upgrade all nodes of the cluster",
-            ),
-            _ => error,
-        })?;
+        let mut served =
+            keyspace.client().inner.run(&call, started, keyspace.deadline(started)).await?;
         let part = part(&served.route);
         let Some(v1::reply::Result::Scan(page)) = served.reply.result.take() else {
             return Err(unexpected_reply("scan", false));
         };
-        page.check_support(part.snapshot, part.report_marks)?;
         let rest = self.rest_after(&part, page.resume.clone())?;
         let limit = if part.limit == 0 { usize::MAX } else { part.limit as usize };
         let is_cut_short = rest.is_some() && page.rows.len() < limit;
-        if page.rows.len() > limit || (part.snapshot && is_cut_short) {
+        let is_no_snapshot = part.snapshot && (is_cut_short || !page.snapshot);
+        let lacks_marks = part.report_marks && page.marks.is_empty();
+        if page.rows.len() > limit || is_no_snapshot || lacks_marks {
             return Err(unexpected_reply("scan", false));
         }
         Ok((served, page, rest))

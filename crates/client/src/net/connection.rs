@@ -41,8 +41,6 @@ struct State {
     redialed: bool,
     /// The node at the other end, once it has passed the check.
     node: Option<NodeId>,
-    /// The feature level of that node.
-    feature_level: u32,
 }
 
 impl Connection {
@@ -72,11 +70,6 @@ impl Connection {
         self.state.lock().node
     }
 
-    /// The feature level of the node at the other end. 0 until it has passed the check.
-    pub(crate) fn feature_level(&self) -> u32 {
-        self.state.lock().feature_level
-    }
-
     /// Makes later connections prefer the other addresses of this one's name.
     pub(crate) fn avoid_address(&self) {
         let chosen = self.state.lock().chosen.clone();
@@ -97,11 +90,10 @@ impl Connection {
 
     /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
     /// socket.
-    pub(crate) fn confirm(&self, node: NodeId, feature_level: u32) -> bool {
+    pub(crate) fn confirm(&self, node: NodeId) -> bool {
         let mut state = self.state.lock();
         if !state.redialed {
             state.node = Some(node);
-            state.feature_level = feature_level;
         }
         state.node.is_some()
     }

@@ -14,6 +14,8 @@ use std::time::Duration;
 use latitude_rpc::net::staggered;
 use latitude_types::{Error, Result};
 
+use crate::net::version::skip_old_unless_all;
+
 /// How long an attempt runs before the next one starts.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// Enough for a seed in the client's region. Such a seed then gets the only connection, so that consecutive commands
@@ -24,18 +26,18 @@ const FIRST_SEED_HEAD_START: Duration = Duration::from_millis(20);
 /// fails. Returns the first success and drops the other attempts, so they must be safe to cancel.
 ///
 /// # Errors
-/// The errors of all attempts, in the order in which they failed.
+/// The errors of all attempts, in the order in which they failed, but those of old nodes first.
 pub(crate) async fn race<T>(
     attempts: Vec<impl Future<Output = Result<T>>>,
 ) -> Result<T, Vec<Error>> {
-    staggered(attempts, HEAD_START, 1).await
+    staggered(attempts, HEAD_START, 1).await.map_err(skip_old_unless_all)
 }
 
 /// Like [`race`], for seeds whose distances are unknown: all others start together, shortly after the first.
 pub(crate) async fn race_seeds<T>(
     attempts: Vec<impl Future<Output = Result<T>>>,
 ) -> Result<T, Vec<Error>> {
-    staggered(attempts, FIRST_SEED_HEAD_START, usize::MAX).await
+    staggered(attempts, FIRST_SEED_HEAD_START, usize::MAX).await.map_err(skip_old_unless_all)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn spawn(program: &OsStr, args: &[impl AsRef<OsStr>]) -> io::Result<Self> {
+    pub(super) fn spawn(program: &OsStr, args: &[&str]) -> io::Result<Self> {
         let ((output, writer), (sender, lines)) = (io::pipe()?, mpsc::channel(1));
         thread::Builder::new().spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -75,11 +75,6 @@ impl Process {
             if self.unread == 0 {
                 return Ok(reply);
             }
-        }
-        if errors.iter().any(|line| line.contains("unexpected argument '--fixture'")) {
-            let message =
-                "the program is too old for this fixture: upgrade it, or set LATITUDE_BIN";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         let event = if self.addresses.is_empty() { "did not start" } else { "has exited" };
         Err(io::Error::other(format!("the fixture {event}:\n{}", errors.join("\n"))))

@@ -8,7 +8,7 @@ mod net;
 mod types;
 mod watches;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
@@ -102,8 +102,8 @@ struct State {
     regions: BTreeMap<u32, &'static str>,
     /// Each node's delay before it replies to `Hello`.
     round_trips: BTreeMap<u32, Duration>,
-    /// The feature level of each node. The default is 5.
-    feature_levels: BTreeMap<u32, u32>,
+    /// The nodes that run 0.5.0.
+    old_nodes: BTreeSet<u32>,
     /// Whether a lock has created the keyspace `locks`.
     has_locks: bool,
     /// The watch calls that the test has not taken yet.
@@ -205,13 +205,15 @@ impl Cluster {
         self.state.lock().unwrap().defaults.insert(node, act);
     }
 
-    /// Makes later streams report progress. Otherwise the nodes behave like those of older releases.
+    /// Makes later streams report progress.
     pub(crate) fn report_progress(&self) {
         self.state.lock().unwrap().reports_progress = true;
     }
 
-    pub(crate) fn set_feature_level(&self, node: u32, level: u32) {
-        self.state.lock().unwrap().feature_levels.insert(node, level);
+    /// Restarts a node with version 0.5.0.
+    pub(crate) fn downgrade(&self, node: u32) {
+        self.state.lock().unwrap().old_nodes.insert(node);
+        self.net.cut(&address(node));
     }
 
     /// Waits for the next watch call at any node.
@@ -648,10 +650,11 @@ impl Latitude for FakeNode {
     ) -> Result<Response<v1::HelloReply>, Status> {
         let round_trip = self.cluster.state.lock().unwrap().round_trips.get(&self.node).copied();
         tokio::time::sleep(round_trip.unwrap_or_default()).await;
-        let feature_level =
-            self.cluster.state.lock().unwrap().feature_levels.get(&self.node).copied();
+        let is_old = self.cluster.state.lock().unwrap().old_nodes.contains(&self.node);
+        let (feature_level, version) = if is_old { (8, "0.5.0") } else { (9, "0.6.0") };
         Ok(Response::new(v1::HelloReply {
-            feature_level: feature_level.unwrap_or(5),
+            feature_level,
+            version: version.into(),
             node: self.node,
             clock: self.cluster.clock().0,
             ..Default::default()

@@ -1,9 +1,7 @@
 //! The calls that explain an incident. None needs a quorum.
 
 use latitude_rpc::pb::v1;
-use latitude_rpc::status_from_error;
-use latitude_types::{Error, NodeId, Reason, Result};
-use tonic::{Code, Status};
+use latitude_types::{NodeId, Result};
 
 use super::{Admin, Repeat};
 
@@ -11,7 +9,7 @@ impl Admin {
     /// Lists the recent events of all reachable nodes, the oldest first.
     pub async fn events(&self, request: v1::ListEventsRequest) -> Result<v1::ListEventsReply> {
         self.read(request, |mut admin, request| {
-            Box::pin(async move { admin.list_events(request).await.map_err(explain_unknown_call) })
+            Box::pin(async move { admin.list_events(request).await })
         })
         .await
     }
@@ -19,7 +17,7 @@ impl Admin {
     /// Returns the requests and errors of the last hour, summed over the reachable nodes.
     pub async fn history(&self) -> Result<v1::HistoryReply> {
         self.read(v1::HistoryRequest { latencies: true }, |mut admin, request| {
-            Box::pin(async move { admin.history(request).await.map_err(explain_unknown_call) })
+            Box::pin(async move { admin.history(request).await })
         })
         .await
     }
@@ -27,7 +25,7 @@ impl Admin {
     /// Returns the status, metrics and settings of a node. Any node that reaches it forwards the call.
     pub async fn diagnose(&self, node: NodeId) -> Result<v1::DiagnoseReply> {
         self.read(v1::DiagnoseRequest { node: node.0 }, |mut admin, request| {
-            Box::pin(async move { admin.diagnose(request).await.map_err(explain_unknown_call) })
+            Box::pin(async move { admin.diagnose(request).await })
         })
         .await
     }
@@ -42,18 +40,8 @@ impl Admin {
         let request =
             v1::ConfigureRequest { node: node.map_or(0, |node| node.0), settings: Some(settings) };
         self.change(Repeat::Safe, request, |mut admin, request| {
-            Box::pin(async move { admin.configure(request).await.map_err(explain_unknown_call) })
+            Box::pin(async move { admin.configure(request).await })
         })
         .await
     }
-}
-
-/// A node of an earlier release rejects a new call without a reason, which would look like a bug.
-pub(super) fn explain_unknown_call(status: Status) -> Status {
-    if status.code() != Code::Unimplemented || !status.details().is_empty() {
-        return status;
-    }
-    let message =
-        "the node runs an earlier release, which lacks this call: contact an upgraded node";
-    status_from_error(&Error::new(Reason::NotEnabled, message))
 }

@@ -12,6 +12,7 @@ use crate::api::client::IntoRead;
 use crate::model::session::Session;
 use crate::net::ids::{Reading, Ticket};
 use crate::net::link::{Link, attempt_timeout};
+use crate::net::version::skip_old;
 
 /// How many other nodes' clocks are read to confirm a clock jump.
 const CLOCK_READS_MAX: usize = 4;
@@ -104,7 +105,7 @@ impl Run<'_> {
     async fn read_clock(&self, link: &Link) -> Result<Timestamp> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         match timeout(left, link.hello(attempt_timeout(link, 0).min(left))).await {
-            Ok(hello) => Ok(Timestamp(hello.map_err(Error::into_read)?.clock)),
+            Ok(hello) => Ok(Timestamp(hello.map_err(|error| skip_old(error).into_read())?.clock)),
             Err(_) => {
                 Err(Error::new(Reason::Unreachable, "the read of the node's clock timed out"))
             }

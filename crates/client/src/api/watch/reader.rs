@@ -241,7 +241,7 @@ impl Task {
     async fn call(&mut self, slot: Option<WatchSlot>, is_absent: &mut bool) -> Result<Closed> {
         let client = self.keyspace.client().clone();
         if self.must_locate {
-            // Even without the keyspace the call is opened, because a cluster without watches has a better error.
+            // Even without the keyspace the call is opened, so that a node confirms its absence.
             *is_absent = !self.locate().await?;
             self.must_locate = *is_absent;
         }

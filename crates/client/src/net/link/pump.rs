@@ -24,7 +24,6 @@ use super::flight::{Caller, Job};
 use super::progress::Progress;
 use super::{Contact, MEASURE_INTERVAL, Shared};
 use crate::net::connection::Connection;
-use crate::net::feature;
 use crate::net::parts::Parts;
 
 /// The maximum number of commands in a frame.
@@ -142,7 +141,7 @@ impl<'a> Pump<'a> {
                         check_at = Instant::now() + CHECK_INTERVAL;
                         received = self.shared.frames_received.load(Ordering::Relaxed);
                     }
-                    let frame = self.frame(node, connection.feature_level());
+                    let frame = self.frame(node);
                     if !frame.commands.is_empty() {
                         used = true;
                         permit.send(frame);
@@ -188,7 +187,7 @@ impl<'a> Pump<'a> {
 
     /// Builds the next frame from as much of the backlog as fits. It is empty if all those commands were
     /// withdrawn.
-    fn frame(&mut self, node: NodeId, feature_level: u32) -> v1::CommandFrame {
+    fn frame(&mut self, node: NodeId) -> v1::CommandFrame {
         let mut bytes = 0;
         let mut fits = 0;
         for job in self.backlog.iter().take(FRAME_COMMANDS_MAX) {
@@ -207,10 +206,6 @@ impl<'a> Pump<'a> {
                 let message =
                     format!("{expected} advertises {address}, but that address leads to {node}");
                 job.refuse(&Error::new(Reason::Unreachable, message));
-                continue;
-            }
-            if let Some(used) = feature::missing(&job.command, feature_level) {
-                job.refuse(&feature::not_enabled(&self.shared.address, used));
                 continue;
             }
             if !job.caller.claim() {

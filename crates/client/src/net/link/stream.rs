@@ -17,6 +17,7 @@ use tracing::debug;
 use super::flight::Job;
 use super::pump::{Pump, Stream};
 use super::{Contact, Shared, client};
+use crate::net::version::skip_old;
 
 const RECONNECT_WAIT_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -99,7 +100,7 @@ impl Shared {
         let timeout = self.transport.open_timeout();
         let checked = self.check(&connection, timeout);
         let opened = self.unary(&connection, timeout, client.stream(frames));
-        let ((), incoming) = futures::future::try_join(checked, opened).await?;
+        let ((), incoming) = futures::future::try_join(checked, opened).await.map_err(skip_old)?;
         let node = connection.node().ok_or_else(|| {
             let message = format!("the node at {} has not joined the cluster", self.address);
             Error::new(Reason::Unreachable, message)

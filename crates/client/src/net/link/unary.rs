@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::{Contact, Link, Shared, client};
 use crate::net::connection::Connection;
 use crate::net::transport::{Channel, with_dns_warning};
+use crate::net::version::{self, skip_old};
 
 /// The round-trip time is the minimum of this many recent samples.
 const ROUND_TRIPS_KEPT: usize = 8;
@@ -65,7 +66,7 @@ impl Link {
         let mut client = LimiterClient::new(connection.channel());
         let reply = match self.shared.check(&connection, timeout).await {
             Ok(()) => self.shared.unary(&connection, timeout, client.take(request)).await,
-            Err(error) => Err(error),
+            Err(error) => Err(skip_old(error)),
         };
         if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
             // Stop ranking this node as the nearest until it is measured again.
@@ -162,7 +163,7 @@ impl Shared {
         Error { message, ..error }
     }
 
-    /// Sends `Hello`, and fails if the node belongs to another cluster.
+    /// Sends `Hello`, and fails if the node is too old or belongs to another cluster.
     pub(super) async fn hello(
         &self,
         connection: &Connection,
@@ -202,6 +203,7 @@ impl Shared {
     /// Checks the node that replied to `Hello`. The connection stays unchecked while the node or the client
     /// has no cluster.
     fn identify(&self, connection: &Connection, reply: &v1::HelloReply) -> Result<()> {
+        version::check(&self.address, reply)?;
         let cluster = &self.transport.cluster;
         if reply.node == 0 {
             return Ok(());
@@ -216,7 +218,7 @@ impl Shared {
         self.foreign.store(checked.is_err(), Ordering::Relaxed);
         checked?;
         cluster.check_incarnation(&self.address, reply.cluster_incarnation)?;
-        if connection.confirm(NodeId(reply.node), reply.feature_level) {
+        if connection.confirm(NodeId(reply.node)) {
             return Ok(());
         }
         Err(Error::new(Reason::Unreachable, format!("{} closed the connection", self.address)))

@@ -11,12 +11,11 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::progress::BYTES_PER_SECOND_MIN;
 use super::{Link, Shared, client};
 use crate::net::connection::Connection;
-use crate::net::feature::{VERSIONS_LEVEL, not_enabled};
 
 /// The most watches on one connection.
 const WATCHES_MAX: usize = 512;
@@ -93,9 +92,6 @@ impl WatchSlot {
         &self,
         request: v1::WatchRequest,
     ) -> Result<Streaming<v1::WatchFrame>> {
-        if self.pooled.connection.feature_level() < VERSIONS_LEVEL {
-            return Err(not_enabled(self.address(), "watches"));
-        }
         let opened = client(&self.pooled.connection).watch(request).await;
         opened.map(tonic::Response::into_inner).map_err(|status| self.explain(&status))
     }
@@ -141,11 +137,6 @@ impl WatchSlot {
 
     fn explain(&self, status: &Status) -> Error {
         let error = self.shared.explain(&self.pooled.connection, status);
-        match status.code() {
-            Code::Unimplemented if status.details().is_empty() => {
-                not_enabled(self.address(), "watches")
-            }
-            _ => Error { outcome: latitude_types::Outcome::NotApplied, ..error },
-        }
+        Error { outcome: latitude_types::Outcome::NotApplied, ..error }
     }
 }
