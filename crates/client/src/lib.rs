@@ -22,7 +22,9 @@
 //!
 //! # Guarantees
 //!
-//! - A write takes effect at most once, however often it is retried: all attempts carry the same id.
+//! - A write takes effect at most once, however often it is retried: all attempts that can take effect carry the same id.
+//! - A causal or eventual write wins over the writes that its node had acknowledged before the call. Only a retry
+//!   after an unknown outcome can lose to them.
 //! - If [`Error::may_have_applied`] is false, the failed write had no effect and never will. It is true as
 //!   soon as any attempt may have taken effect, even if later attempts were rejected.
 //! - An operation ends by its deadline. A single unresponsive node does not use up the whole timeout.

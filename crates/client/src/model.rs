@@ -8,4 +8,5 @@ pub(crate) mod receipt;
 pub(crate) mod session;
 pub(crate) mod stages;
 pub(crate) mod typed;
+pub(crate) mod write_order;
 pub(crate) mod written_keys;

@@ -5,6 +5,7 @@
 mod admin;
 mod client;
 mod entries;
+mod later_writes;
 mod layers;
 mod locks;
 mod old_nodes;

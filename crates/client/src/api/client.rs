@@ -421,7 +421,7 @@ pub(crate) struct Inner {
     /// The error that caused the latest backoff.
     pub(crate) backoff_cause: tokio::sync::watch::Sender<Option<Error>>,
     pub(super) node_poller: Mutex<NodePoller>,
-    /// Records the writes of handles without a session, for their transactions. It never has a token.
+    /// Records the writes of handles without a session, for their order and their transactions. It never has a token.
     pub(super) sessionless: Session,
 }
 

@@ -298,7 +298,7 @@ impl Keyspace {
         if self.name.is_empty() { "default" } else { self.name() }
     }
 
-    /// The session that records this handle's writes for running transactions.
+    /// The session that records this handle's writes, for their order and for running transactions.
     pub(crate) fn recording_session(&self) -> &Session {
         self.options.session.as_ref().unwrap_or(&self.client.inner.sessionless)
     }

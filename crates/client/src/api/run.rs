@@ -9,6 +9,7 @@
 //!                               ├─ Unavailable ─▶ retry elsewhere if possible; back off
 //!                               ├─ Exhausted   ─▶ wait for `retry_after`; a local write first tries the other replicas
 //!                               ├─ TOKEN_FROM_FUTURE ─▶ retry elsewhere; fail if all replicas reject it
+//!                               ├─ ID_BEHIND   ─▶ retry immediately, with a new id (see `later_write`)
 //!                               └─ any other   ─▶ fail
 //! ```
 //!
@@ -28,6 +29,7 @@ mod attempt;
 mod budget;
 mod failure;
 mod hedge;
+mod later_write;
 mod overdue;
 mod queue;
 mod relay;
@@ -52,6 +54,7 @@ use tracing::{Instrument, debug};
 
 pub(crate) use self::budget::RetryBudget;
 pub(crate) use self::hedge::Budget;
+use self::later_write::Replacement;
 use self::overdue::Outstanding;
 use self::relay::Relay;
 use self::write_note::WriteNote;
@@ -60,6 +63,7 @@ use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
 use crate::api::trace::CallTrace;
 use crate::model::session::{Scope, Sent};
+use crate::model::write_order::Turn;
 use crate::net::ids::Ticket;
 use crate::net::routes::{Route, Target};
 
@@ -174,6 +178,9 @@ struct Run<'a> {
     may_fall_back: bool,
     /// The write's id, from its first attempt on.
     ticket: Option<Ticket>,
+    replacement: Replacement,
+    /// The place of a local write among its session's writes to the key.
+    turn: Option<Turn<'a>>,
     /// Set by the first attempt of a write.
     write_note: Option<WriteNote<'a>>,
     attempts: u32,
@@ -358,6 +365,8 @@ impl Inner {
             deadline,
             may_fall_back,
             ticket: None,
+            replacement: Replacement::Offered,
+            turn: None,
             write_note: None,
             attempts: 0,
             unknown: false,
@@ -400,6 +409,9 @@ impl Inner {
         };
         if served.is_ok() {
             self.retries.on_success(run.was_refused);
+            if let Some(turn) = run.turn.take() {
+                turn.succeed();
+            }
         }
         if let Some(kept) = call.unsettled.filter(|_| served.is_err() && run.unknown) {
             *kept.0.lock() = run.ticket.take().map(|ticket| (ticket, run.written_to));

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::model::write_order::WriteOrder;
 use crate::model::written_keys::{Records, WrittenKeys};
 
 /// How long operations may keep failing on a missing dependency before the client's default session is reset.
@@ -63,6 +64,7 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default)]
 pub struct Session {
     state: Arc<Mutex<State>>,
+    write_order: Arc<WriteOrder>,
 }
 
 // The mutex does not provide these traits. They hold because no critical section panics.
@@ -255,6 +257,10 @@ impl Session {
 
     pub(crate) fn known(&self) -> Option<Arc<Token>> {
         self.state.lock().known.clone()
+    }
+
+    pub(crate) fn write_order(&self) -> &WriteOrder {
+        &self.write_order
     }
 
     /// Records the keys of the writes that end from now on, until the record is dropped.

@@ -39,6 +39,8 @@ pub(crate) enum Act {
     Serve,
     /// Returns this error without applying the command.
     Fail(Error),
+    /// Refuses the write with `ID_BEHIND`, with a clock that is ahead by this many milliseconds.
+    IdBehind(u64),
     /// Never replies.
     Silent,
     /// Applies it and cuts the connection before the reply.
@@ -564,6 +566,11 @@ impl FakeNode {
             Act::Fail(failure) => {
                 let result = Some(error(&failure));
                 drop(replies.send(v1::Reply { tag, result, ..Default::default() }));
+            }
+            Act::IdBehind(ahead_ms) => {
+                let result = Some(error(&Error::new(Reason::IdBehind, "a younger write exists")));
+                let clock = self.cluster.clock().plus_ms(ahead_ms).0;
+                drop(replies.send(v1::Reply { tag, clock, result, ..Default::default() }));
             }
             Act::Silent => {}
             Act::ApplyOnly => drop(serve()),

@@ -6,10 +6,10 @@ use std::time::Duration;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, OperationClass, ToWire};
-use latitude_types::{Error, KeyspaceId, Level, NodeId, Outcome, Reason, Result};
+use latitude_types::{Error, KeyspaceId, Level, NodeId, Outcome, Reason, Result, Timestamp};
 use tokio::time::Instant;
 
-use super::{Next, Place, Relay, Run, Served, WriteNote};
+use super::{Next, Place, Relay, Replacement, Run, Served, WriteNote};
 use crate::api::client::IntoRead;
 use crate::api::moment::Moment;
 use crate::model::receipt::ReceiptDetail;
@@ -34,6 +34,7 @@ pub(super) struct Attempt {
     /// The bytes of its keys and values.
     pub(super) data_len: usize,
     may_forward: bool,
+    offers_id: bool,
     /// The node's share of the remaining time. `None` if it has all of it.
     share: Option<Duration>,
     sent: Sent,
@@ -61,13 +62,20 @@ impl Run<'_> {
             }
             let operation = (self.call.operation)(&destination.route);
             let data_len = operation.traits().data_len;
-            let permit = if self.call.is_urgent {
+            let mut permit = if self.call.is_urgent {
                 None
             } else {
                 let Some(permit) = self.queue(&destination, data_len).await? else { continue };
                 Some(permit)
             };
-            return self.send(destination, operation, permit).await;
+            // Read the token before assigning the id, so that the birth is above every timestamp in it.
+            let session = self.call.keyspace.options().session.as_ref();
+            self.sent = session.map(Session::to_send).unwrap_or_default();
+            if !self.call.write || self.prepare_id(&destination, &operation, &mut permit).await? {
+                return self.send(destination, operation, permit).await;
+            }
+            // The destination was chosen for this attempt.
+            self.next = Some(destination.next);
         }
     }
 
@@ -96,17 +104,6 @@ impl Run<'_> {
     ) -> Result<Served, (Error, Place)> {
         let Destination { route, next, link, for_node } = destination;
         let options = self.call.keyspace.options();
-        // Read the token before assigning the id, so that the birth is above every timestamp in it.
-        self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
-        if self.call.write && self.ticket.is_none() {
-            if let Err(error) = self.read_clock_after_pause(&link).await {
-                if for_node.is_none() {
-                    link.leave_after(&error);
-                }
-                return Err((error, Place::Node { node: next.node, route }));
-            }
-            self.ticket = Some(self.assign_id(&link).await?);
-        }
         let left = self.deadline.saturating_duration_since(Instant::now());
         let timeout = attempt_timeout(&link, self.timeouts);
         let share = self.share(&route, next.node, left).map(|share| share.min(timeout));
@@ -130,7 +127,9 @@ impl Run<'_> {
             Mark::RetriedUnknown.hit();
         }
         let (data_len, sent) = (operation.traits().data_len, std::mem::take(&mut self.sent));
-        let attempt = Attempt { route, node: next.node, data_len, may_forward, share, sent };
+        let offers_id = self.offers_id_to(next.node);
+        let attempt =
+            Attempt { route, node: next.node, data_len, may_forward, offers_id, share, sent };
         let is_get = operation.traits().class == OperationClass::Get;
         let command = self.command(&attempt, operation);
         let mut flight = link
@@ -181,6 +180,7 @@ impl Run<'_> {
             level: options.level.map_or(v1::Level::Unspecified as i32, |level| level.to_wire()),
             accept: accept.iter().map(ToWire::to_wire).collect(),
             id: self.ticket.as_ref().map(Ticket::to_wire),
+            id_replaceable: attempt.offers_id,
             token,
             // The link lowers it to the time that is left when the command is sent.
             timeout_ms: attempt.share.map_or(u32::MAX, whole_ms),
@@ -232,7 +232,7 @@ impl Run<'_> {
         mut reply: v1::Reply,
     ) -> Result<Served, (Error, Place)> {
         let (place, options) = (attempt.place(), self.call.keyspace.options());
-        let Attempt { route, node, may_forward, sent, .. } = attempt;
+        let Attempt { route, node, may_forward, offers_id, sent, .. } = attempt;
         self.sent = sent;
         let (scope, refused) = ((route.range, options.level), !is_success(&reply));
         if let Some(session) = &options.session
@@ -244,6 +244,9 @@ impl Run<'_> {
         match reply.result {
             Some(v1::reply::Result::Error(wire)) => {
                 let (Ok(error) | Err(error)) = Error::from_wire(wire);
+                if error.reason == Reason::IdBehind && offers_id {
+                    self.replacement = Replacement::Due(node, Timestamp(reply.clock));
+                }
                 // The coordinator of a transaction always forwards.
                 let is_direct = !may_forward
                     && !matches!((self.call.operation)(&route), v1::command::Operation::Commit(_));

@@ -39,8 +39,8 @@ impl Run<'_> {
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && !self.is_unanswered(&error);
         self.token_accepted |= answered && error.reason != Reason::TokenFromFuture;
-        // A conflict advises a new id, so it must not appear in the error of a write that may have taken effect.
-        if error.reason == Reason::Conflict {
+        // These advise a new id, so they must not appear in the error of a write that may have taken effect.
+        if matches!(error.reason, Reason::Conflict | Reason::IdBehind) {
             return step;
         }
         // A node that only ran out of its share of the time adds nothing to an earlier explanation.
@@ -72,6 +72,7 @@ impl Run<'_> {
         }
         match (error.reason, place) {
             (_, Place::Queue) => return Step::Fail(error.clone()),
+            (Reason::IdBehind, _) => return self.on_id_behind(error),
             (Reason::TokenFromFuture, Place::Node { node, route }) => {
                 return self.on_token_from_future(error, *node, route);
             }

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use latitude_types::{Error, Reason, Result, Timestamp};
 use tokio::time::{Instant, timeout};
 
+use super::attempt::Destination;
 use super::{Place, Run};
 use crate::api::client::IntoRead;
 use crate::model::session::Session;
@@ -20,7 +21,7 @@ const CLOCK_READS_MAX: usize = 4;
 impl Run<'_> {
     /// Reads the cluster's clock if this machine may have been paused. A failure ends the attempt, because a birth
     /// from before the pause would silently lose to older writes.
-    pub(super) async fn read_clock_after_pause(&self, link: &Link) -> Result<()> {
+    async fn read_clock_after_pause(&self, link: &Link) -> Result<()> {
         let Some(pause) = self.client.ids.unresolved_pause() else { return Ok(()) };
         let clock = Box::pin(self.read_clock(link)).await?;
         if clock == Timestamp::ZERO {
@@ -31,11 +32,23 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Assigns the write's id. Without one, the server would generate an id that a retry cannot repeat.
-    pub(super) async fn assign_id(&mut self, link: &Link) -> Result<Ticket, (Error, Place)> {
+    /// Assigns an id whose birth is above `floor` and the session. Without an id, the server would generate one that
+    /// a retry cannot repeat.
+    pub(super) async fn assign_id(
+        &mut self,
+        destination: &Destination,
+        floor: Timestamp,
+    ) -> Result<Ticket, (Error, Place)> {
+        let Destination { route, next, link, for_node } = destination;
+        if let Err(error) = self.read_clock_after_pause(link).await {
+            if for_node.is_none() {
+                link.leave_after(&error);
+            }
+            return Err((error, Place::Node { node: next.node, route: Arc::clone(route) }));
+        }
         let ids = &self.client.ids;
         let seen = self.call.keyspace.options().session.as_ref().map(Session::clock);
-        let above = seen.unwrap_or_default();
+        let above = seen.unwrap_or_default().max(floor);
         if ids.needs_clock_for(above) {
             // Ignore a failure: an old clock is better than none, and the attempt will report the error.
             drop(self.read_clock(link).await);
