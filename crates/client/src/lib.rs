@@ -30,7 +30,8 @@
 //! - An operation ends by its deadline. A single unresponsive node does not use up the whole timeout.
 //! - An operation uses a weaker level only if you allow it with [`Keyspace::with_accept`].
 //! - The client avoids nodes that are older than 0.6.0. If all are, a request fails with [`Reason::NotEnabled`].
-//! - A session keeps the dependencies of all its replies.
+//! - A session keeps the dependencies of all its successful calls. The client never resets its default session without
+//!   the error [`Reason::SessionReset`].
 //! - A client binds to the cluster of the first seed that replies, and checks every connection against it.
 //! - One reachable seed is enough: it forwards commands if the advertised addresses of the nodes are
 //!   unreachable.

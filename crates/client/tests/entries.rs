@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use latitude_client::wire::command::Operation as Wire;
 use latitude_client::{
-    Error, Level, Operation, Reason, Scan, Timestamp, TransactOutcome, Transaction, wire,
+    Error, Level, Operation, Reason, Reduce, Scan, Timestamp, TransactOutcome, Transaction, wire,
 };
 
 use crate::support::{Act, Cluster};
@@ -155,4 +155,30 @@ async fn a_transaction_requires_the_most_exact_state_that_its_read_returned() {
     let counter = keys.get_entry("n").await.unwrap().value;
     let transaction = Transaction::new().if_unchanged("n", counter.as_ref());
     assert_rejected(keys.transact(transaction).await, Reason::ArgumentInvalid);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sum_of_floats_that_overflows_in_a_page_or_in_their_merge_is_an_error() {
+    fn set_page(reply: &mut wire::Reply, sum: f64, resume: Option<&'static str>) {
+        let sum = Some(wire::Number { kind: Some(wire::number::Kind::Real(sum)) });
+        let aggregate = Some(wire::Aggregate { count: 1, sum, ..Default::default() });
+        let page =
+            wire::ScanResult { aggregate, resume: resume.map(Into::into), ..Default::default() };
+        reply.result = Some(wire::reply::Result::Scan(page));
+    }
+    let two_pages = vec![
+        Act::Change(|reply| set_page(reply, f64::MAX, Some("m"))),
+        Act::Change(|reply| set_page(reply, f64::MAX, None)),
+    ];
+    // A node of 0.6.0 sends such a sum.
+    let infinite = vec![Act::Change(|reply| set_page(reply, f64::INFINITY, None))];
+    for script in [two_pages, infinite] {
+        let cluster = Cluster::start().await;
+        cluster.script(1, script);
+        let keys = cluster.client().keyspace("default");
+        assert_rejected(
+            keys.aggregate(Scan::all(), Reduce::count().sum("")).await,
+            Reason::Overflow,
+        );
+    }
 }

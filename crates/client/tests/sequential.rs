@@ -450,7 +450,7 @@ async fn after_a_suspension_other_nodes_confirm_the_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_whose_token_cannot_be_read_is_a_success_and_the_next_operation_is_not_sent() {
+async fn a_reply_whose_token_cannot_be_read_fails_its_call_and_leaves_the_session_usable() {
     type Change = fn(&mut v1::Reply);
     let damage: [(Change, Reason); 3] = [
         (|reply| reply.token = "no token".into(), Reason::TokenInvalid),
@@ -468,20 +468,14 @@ async fn a_reply_whose_token_cannot_be_read_is_a_success_and_the_next_operation_
         let session = Session::new();
         let zones = sequential(&cluster).with_session(session.clone());
         zones.get("a").await.unwrap();
-        cluster.script(1, [Act::Change(change)]);
-        zones.put("a", "1").await.unwrap();
-        let sent = cluster.seen().len();
-        let errors = [
-            zones.put("a", "2").await.unwrap_err(),
-            zones.scan(Scan::all()).await.unwrap_err(),
-            session.check().unwrap_err(),
-        ];
-        for error in errors {
-            assert_eq!((error.reason, error.may_have_applied()), (reason, false));
-            assert!(error.message.contains("session is broken"), "{error}");
-        }
-        assert_eq!(cluster.seen().len(), sent);
-        zones.with_session(Session::new()).get("a").await.unwrap();
+        let token = session.token();
+        cluster.script(1, [Act::Change(change), Act::Change(change)]);
+        let (write, read) =
+            (zones.put("a", "1").await.unwrap_err(), zones.get("a").await.unwrap_err());
+        assert_eq!((write.reason, write.may_have_applied()), (reason, true));
+        assert_eq!((read.reason, read.may_have_applied()), (reason, false));
+        assert_eq!((session.token(), cluster.seen().len()), (token, 3));
+        zones.get("a").await.unwrap();
     }
 }
 

@@ -303,3 +303,15 @@ async fn a_watch_continues_after_the_replacement_of_every_node() {
     assert!(!NODES.contains(&resumed.node));
     assert_eq!(resumed.request.position, "a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_has_the_exact_sum_of_a_counter_beyond_64_bits() {
+    let (cluster, keys) = start().await;
+    let (mut watch, call) = open(&cluster, keys.watch("")).await;
+    let (sum, value) =
+        (i128::from(i64::MAX) + 5, Some(wire::typed_value::Value::Counter(i64::MAX)));
+    let typed = Some(wire::TypedValue { value, exact_counter: sum.to_string() });
+    call.send(frame("b", vec![wire::Event { typed, ..event(EventKind::Put, "n", 1) }])).await;
+    let events = watch.next().await.unwrap().events;
+    assert!(matches!(&events[..], [Event::Put { entry, .. }] if entry.exact_counter == Some(sum)));
+}

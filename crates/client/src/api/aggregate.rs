@@ -12,7 +12,7 @@ use crate::api::scan::{PartKind, Scan, empty_report};
 use crate::api::warnings::{filter_report, log_once};
 use crate::model::answer::{Answer, unexpected_reply};
 use crate::model::receipt::Receipt;
-use crate::model::session::Session;
+use crate::model::session::{Sent, Session};
 
 /// The most ranges that are read at a time.
 const RANGES_AT_ONCE: usize = 8;
@@ -137,7 +137,7 @@ impl Keyspace {
         is_partial: bool,
     ) -> Result<Answer<(Aggregate, Vec<Missing>)>> {
         self.check()?;
-        let (started, keyspace, seen) = (Instant::now(), self.clone().pinned(), Session::new());
+        let (started, keyspace, seen) = (Instant::now(), self.for_call().pinned(), Session::new());
         let Some(scan) = scan.narrowed()? else {
             return Ok(Answer::without_request((empty_report(), Vec::new())));
         };
@@ -153,7 +153,10 @@ impl Keyspace {
             let Some(piece) = pieces.next().await else { break };
             all.merge(piece?, reduce)?;
         }
-        self.options().session.iter().try_for_each(|session| session.join(&seen))?;
+        let token = seen.to_send().token;
+        if let Some(session) = keyspace.options().session.as_ref().filter(|_| !token.is_empty()) {
+            session.observe(&Sent::default(), &token, None)?;
+        }
         if let Some(receipt) = &mut all.receipt {
             // The counted rows may depend on the missing ones.
             receipt.not_closed |=
@@ -163,7 +166,7 @@ impl Keyspace {
         Ok(Answer {
             value: (all.aggregate, all.missing),
             receipt: all.receipt,
-            token: seen.to_send().token,
+            token,
             attempts: all.attempts,
             latency: started.elapsed(),
         })
@@ -229,15 +232,11 @@ impl Keyspace {
         reduce: &Reduce,
         seen: &Session,
     ) -> Result<(Gathered, Option<Scan>)> {
-        let (own, session) = (self.options().session.as_ref(), Session::new());
-        own.iter().try_for_each(|own| session.join(own))?;
+        let session =
+            self.options().session.as_ref().map_or_else(|| Ok(Session::new()), Session::branch)?;
         let (keyspace, started) = (self.clone().with_session(session.clone()), Instant::now());
-        let read = scan.read_part(&keyspace, kind, usize::MAX, Some(&reduce.0), started).await;
-        let (served, page, rest) = read.inspect_err(|error| {
-            if let (Some(own), Reason::TokenForeign) = (own, error.reason) {
-                own.refused(&own.to_send(), error);
-            }
-        })?;
+        let (served, page, rest) =
+            scan.read_part(&keyspace, kind, usize::MAX, Some(&reduce.0), started).await?;
         seen.join(&session)?;
         let report = filter_report(&page);
         let aggregate = page.aggregate.filter(|_| rest.as_ref() != Some(scan));

@@ -191,7 +191,7 @@ impl Keyspace {
         let operation = |_: &_| Wire::Commit(commit.wire.clone());
         let started = Instant::now();
         let (deadline, mut conflicts) = (self.deadline(started), 0);
-        let mut first = self.strict_in(name);
+        let mut first = self.for_call().strict_in(name);
         let mut answer = loop {
             // Each call takes a new id.
             let sent = first.send(&Call::log_write("transaction", &first, key, &operation)).await;

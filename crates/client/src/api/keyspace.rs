@@ -260,6 +260,13 @@ impl Keyspace {
         self
     }
 
+    /// A handle for one call of several requests. They fail after a reset of the client's session.
+    pub(crate) fn for_call(&self) -> Self {
+        let mut handle = self.clone();
+        handle.options.session = self.options.session.as_ref().map(Session::bind);
+        handle
+    }
+
     pub(crate) fn with_moment(mut self, moment: Option<Arc<Moment>>) -> Self {
         self.options.moment = moment;
         self
@@ -387,7 +394,8 @@ impl Keyspace {
     ///
     /// A batch is not atomic: some operations may fail while others succeed. Each is retried separately.
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer<Outcome>>> {
-        let running = operations.iter().map(|operation| self.operate(operation));
+        let keyspace = self.for_call();
+        let running = operations.iter().map(|operation| keyspace.operate(operation));
         futures::future::join_all(running).await
     }
 

@@ -62,7 +62,7 @@ use crate::api::client::Inner;
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
 use crate::api::trace::CallTrace;
-use crate::model::session::{Scope, Sent};
+use crate::model::session::{Scope, Sent, Session};
 use crate::model::write_order::Turn;
 use crate::net::ids::Ticket;
 use crate::net::routes::{Route, Target};
@@ -84,6 +84,8 @@ pub(crate) struct Call<'a> {
     /// Bypasses the queue and the retry budget. Only a lock's background renewal does, so it has no span.
     pub(crate) is_urgent: bool,
     pub(crate) ttl_ms: Option<u64>,
+    /// Whether its failure may reset the client's session. Then the caller must see the error.
+    pub(crate) may_reset_session: bool,
     /// Whether the server creates the keyspace for this operation if it does not exist.
     pub(crate) creates_keyspace: bool,
     /// Keeps the id of the write if it fails with an unknown outcome.
@@ -122,6 +124,7 @@ impl<'a> Call<'a> {
             write: false,
             conditional: false,
             is_urgent: false,
+            may_reset_session: true,
             ttl_ms: None,
             creates_keyspace: false,
             unsettled: None,
@@ -223,12 +226,16 @@ struct Run<'a> {
     was_refused: bool,
     /// Whether any node accepted the session token.
     token_accepted: bool,
+    /// The handle's session, bound to this operation.
+    session: Option<Session>,
     /// The session state that the last attempt was sent with.
     sent: Sent,
     /// The range and level of the last attempt.
     scope: Option<Scope>,
-    /// How often this operation has reset the client's default session.
-    session_resets: u32,
+    /// Whether the token of a successful reply could not be merged.
+    is_unmerged: bool,
+    /// Whether the cluster has rejected the session token for good.
+    is_token_rejected: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -313,7 +320,7 @@ impl Inner {
         }
         // No attempt has been made yet.
         call.keyspace.check()?;
-        let mut keyspace = call.keyspace.clone().with_accept([]);
+        let mut keyspace = call.keyspace.for_call().with_accept([]);
         let mut accept = accept.into_iter();
         let mut fallback_reason: Option<Reason> = None;
         let mut began = started;
@@ -391,9 +398,11 @@ impl Inner {
             outstanding: &outstanding,
             was_refused: false,
             token_accepted: false,
+            session: call.keyspace.options().session.as_ref().map(Session::bind),
             sent: Sent::default(),
             scope: None,
-            session_resets: 0,
+            is_unmerged: false,
+            is_token_rejected: false,
         };
         // No attempt has been made yet.
         call.keyspace.check()?;
@@ -419,15 +428,7 @@ impl Inner {
         if run.waits > 0 {
             self.backoff_cause.send_replace(None);
         }
-        served.map_err(|error| {
-            if let (Reason::NotFolded | Reason::ReplicaBehind, Some(scope)) =
-                (error.reason, run.scope)
-                && let Some(session) = &call.keyspace.options().session
-            {
-                session.unserved(scope, started, &error);
-            }
-            run.final_error(error)
-        })
+        served.map_err(|error| run.final_error(error))
     }
 }
 

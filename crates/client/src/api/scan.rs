@@ -467,8 +467,8 @@ pub(crate) async fn run<T>(
 ) -> Result<Answer<Scanned<T>>> {
     let started = Instant::now();
     let pinned = match &scan.origin.0 {
-        Some((name, id)) if name == keyspace.name() => keyspace.clone().pinned_to(*id),
-        _ => keyspace.clone().pinned(),
+        Some((name, id)) if name == keyspace.name() => keyspace.for_call().pinned_to(*id),
+        _ => keyspace.for_call().pinned(),
     };
     let keyspace = &pinned;
     // The parts are consecutive reads, so they share a session, a temporary one if the handle has none. At

@@ -14,6 +14,7 @@ mod reader;
 
 use std::collections::VecDeque;
 
+use latitude_consistency::Token;
 use latitude_types::{Error, KeySpan, Reason, Result};
 use tokio::time::{Instant, timeout_at};
 
@@ -41,6 +42,8 @@ pub struct Watch {
     held: VecDeque<Update>,
     /// The position after the last result.
     cursor: Cursor,
+    /// The token that the watch began with.
+    first_token: Option<Token>,
     /// The last result without its events.
     status: Changes,
     /// The error that ended the watch.
@@ -57,19 +60,22 @@ impl Watch {
     ) -> Self {
         let reader = Reader::start(keyspace.clone(), span, cursor.clone(), initial, passes_stuck);
         let (held, status) = (VecDeque::new(), Changes::default());
-        Self { keyspace, reader, held, cursor, status, ended: None }
+        let first_token = Token::decode(&cursor.token).ok();
+        Self { keyspace, reader, held, cursor, first_token, status, ended: None }
     }
 
     /// Waits for events, or for a change of another field of [`Changes`]. It is cancel-safe.
     ///
     /// # Errors
-    /// Only permanent ones, such as a revoked right or a dropped keyspace. Later calls return the same error.
+    /// Only permanent ones, such as a revoked right or a dropped keyspace. Later calls return the same error. After a
+    /// reset of the client's session, it is [`Reason::SessionReset`] if the watch depends on the old session's writes.
     pub async fn next(&mut self) -> Result<Changes> {
         loop {
             let update = match self.held.pop_front() {
                 Some(update) => update,
                 None => self.receive().await?,
             };
+            self.follow_reset(&update)?;
             let before = self.status.clone();
             let changes = self.accept(update);
             if changes != before {
@@ -98,6 +104,7 @@ impl Watch {
             self.held.push_back(update);
             if is_last {
                 let held = std::mem::take(&mut self.held);
+                held.iter().try_for_each(|update| self.follow_reset(update))?;
                 return Ok(held
                     .into_iter()
                     .flat_map(|update| self.accept(update).events)
@@ -150,6 +157,26 @@ impl Watch {
         }
     }
 
+    /// Moves the watch to the client's new session after a reset. If the token of the update repeats a local write of
+    /// the old session, it ends the watch instead: that write may be lost, and would block the new session too.
+    fn follow_reset(&mut self, update: &Update) -> Result<()> {
+        let Some(session) = &self.keyspace.options().session else { return Ok(()) };
+        let Err(reset) = session.check() else { return Ok(()) };
+        let token = update.step.as_ref().and_then(|step| Token::decode(&step.token).ok());
+        let Some(token) = token else { return Ok(()) };
+        if self.first_token.as_ref().is_some_and(|first| shares_local_write(first, &token)) {
+            self.held.clear();
+            return Err(self.ended.insert(reset).clone());
+        }
+        self.keyspace = self.keyspace.clone().with_session(session.rebind());
+        Ok(())
+    }
+
+    /// The token of the last result.
+    pub(crate) fn token(&self) -> Option<Token> {
+        Token::decode(&self.cursor.token).ok()
+    }
+
     /// Advances the position and the session past an update.
     fn accept(&mut self, update: Update) -> Changes {
         let Update { changes, step, .. } = update;
@@ -158,7 +185,8 @@ impl Watch {
             if let Some(session) = &self.keyspace.options().session
                 && !step.token.is_empty()
             {
-                session.observe(&Sent::default(), &step.token, None);
+                // Only a recovery makes the token foreign. A node then rejects the session's next request.
+                let _ = session.observe(&Sent::default(), &step.token, None);
             }
         }
         self.status.caught_up = changes.caught_up;
@@ -196,4 +224,13 @@ impl Watch {
             ),
         })
     }
+}
+
+/// Whether `later` still depends on a local write of `first`.
+fn shares_local_write(first: &Token, later: &Token) -> bool {
+    let writes = |token: &Token| -> Vec<_> {
+        token.own().by_node.iter().chain(&token.deps().seen.by_node).copied().collect()
+    };
+    let later = writes(later);
+    writes(first).iter().any(|write| later.contains(write))
 }

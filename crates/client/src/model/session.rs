@@ -8,10 +8,11 @@
 //!
 //! Invariants:
 //!
-//! - A session keeps the dependencies of all its replies. Tokens of concurrent operations are joined in any
-//!   order.
-//! - If the token of a reply cannot be merged, that operation still succeeds, but the session is broken. Its
-//!   dependencies are incomplete, so its next operation fails before it is sent.
+//! - A session keeps the dependencies of all its successful calls. Tokens of concurrent operations are joined in any
+//!   order. If the token of a reply cannot be merged, that operation fails.
+//! - Only a client's default session is ever reset, and the call that causes the reset fails.
+//! - A call is [bound](Session::bind) to the *generation* in which it began. After a reset it fails. It sends no
+//!   further request, and drops the tokens of its replies, which repeat the dependencies of the old generation.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::str::FromStr;
@@ -23,7 +24,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_types::{Error, Level, RangeId, Reason, Result, Timestamp};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -45,6 +46,8 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 ///   ([`Session::from_token`]).
 /// - **A session belongs to one cluster.** A token from another cluster, or from before a
 ///   recovery, is rejected with [`Reason::TokenForeign`]. Start a new session in that case.
+/// - **A client resets its default session** if the token is rejected, or if no node can serve it for 30 s. The calls
+///   that began before then fail with [`Reason::SessionReset`]. Later calls may miss the earlier writes.
 ///
 /// ```
 /// # use latitude_client::{Client, Level, Result, Session};
@@ -65,6 +68,15 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 pub struct Session {
     state: Arc<Mutex<State>>,
     write_order: Arc<WriteOrder>,
+    /// Set only inside a call of a client's default session.
+    binding: Option<Binding>,
+}
+
+/// The generation of a client's default session in which a call began.
+#[derive(Clone, Debug)]
+struct Binding {
+    owner: Arc<Mutex<State>>,
+    generation: u64,
 }
 
 // The mutex does not provide these traits. They hold because no critical section panics.
@@ -77,8 +89,6 @@ struct State {
     known: Option<Arc<Token>>,
     /// The cached encoding of `known`.
     encoded: Option<Bytes>,
-    /// Set once a reply's token could not be merged.
-    broken: Option<Error>,
     /// Set for a client's default session, which is reset where an explicit session would fail forever.
     renewal: Option<Renewal>,
     records: Records,
@@ -89,7 +99,9 @@ struct State {
 #[derive(Debug, Default)]
 struct Renewal {
     /// The number of resets.
-    resets: u64,
+    generation: u64,
+    /// The cause of the last reset.
+    cause: String,
     unserved: Option<Unserved>,
 }
 
@@ -112,7 +124,6 @@ pub(crate) struct Sent {
     /// The encoded token. Empty for a new session.
     pub(crate) token: Bytes,
     deps: Option<Arc<Token>>,
-    resets: u64,
 }
 
 impl State {
@@ -155,12 +166,29 @@ impl State {
         Ok(())
     }
 
-    fn reset(&mut self, with: Option<Token>) {
-        self.known = with.map(Arc::new);
-        self.encoded = None;
-        if let Some(renewal) = &mut self.renewal {
-            *renewal = Renewal { resets: renewal.resets + 1, unserved: None };
-        }
+    /// Begins the next generation of a default session. An empty session cannot be the cause of a failure.
+    fn reset(&mut self, cause: String) {
+        let Some(renewal) = self.renewal.as_mut().filter(|_| self.known.is_some()) else { return };
+        warn!("resetting the client's session: {cause}");
+        *renewal = Renewal { generation: renewal.generation + 1, cause, unserved: None };
+        (self.known, self.encoded) = (None, None);
+    }
+}
+
+impl Binding {
+    /// Locks the default session, unless it was reset.
+    fn lock(&self) -> Result<MutexGuard<'_, State>> {
+        let owner = self.owner.lock();
+        let Some(renewal) = owner.renewal.as_ref().filter(|now| now.generation != self.generation)
+        else {
+            return Ok(owner);
+        };
+        let message = format!(
+            "the client has reset its session, because {}. Later calls use a new session, which may miss \
+             earlier writes",
+            renewal.cause
+        );
+        Err(Error::new(Reason::SessionReset, message))
     }
 }
 
@@ -203,10 +231,8 @@ impl Session {
     /// in separate sessions.
     ///
     /// # Errors
-    /// [`Reason::TokenForeign`] if the sessions belong to different clusters, or the error of
-    /// [`Session::check`] for `other`. This session is then unchanged.
+    /// [`Reason::TokenForeign`] if the sessions belong to different clusters. This session is then unchanged.
     pub fn join(&self, other: &Self) -> Result<()> {
-        other.check()?;
         // Two statements, so that the two locks are never held together.
         let known = other.state.lock().known.clone();
         match known {
@@ -225,14 +251,28 @@ impl Session {
         fork.join(self).map(|()| fork)
     }
 
-    /// Checks that the session is usable. Operations of a broken session fail with the same error before they
-    /// are sent.
-    ///
-    /// # Errors
-    /// [`Reason::TokenInvalid`] or [`Reason::TokenForeign`] if the token of an earlier reply could not be
-    /// merged. Either the server is faulty or too new for this SDK, or the cluster was replaced.
+    /// Checks that the session is usable. A failed operation leaves its session usable, so this fails only inside the
+    /// SDK, for a call that has outlived a reset.
     pub fn check(&self) -> Result<()> {
-        self.state.lock().broken.clone().map_or(Ok(()), Err)
+        self.binding.as_ref().map_or(Ok(()), |binding| binding.lock().map(drop))
+    }
+
+    /// Returns this session for one call. It is bound to the current generation, unless it is bound already.
+    pub(crate) fn bind(&self) -> Self {
+        if self.binding.is_some() { self.clone() } else { self.rebind() }
+    }
+
+    /// Returns this session, bound to the current generation.
+    pub(crate) fn rebind(&self) -> Self {
+        let generation = self.state.lock().renewal.as_ref().map(|renewal| renewal.generation);
+        let binding =
+            generation.map(|generation| Binding { owner: Arc::clone(&self.state), generation });
+        Self { state: Arc::clone(&self.state), write_order: Arc::clone(&self.write_order), binding }
+    }
+
+    /// A fork of a bound session, for a part of its call. The failures of the fork count for this session.
+    pub(crate) fn branch(&self) -> Result<Self> {
+        Ok(Self { binding: self.binding.clone(), ..self.fork()? })
     }
 
     /// Creates the default session of a client.
@@ -245,18 +285,13 @@ impl Session {
     /// Returns the session state for the next command.
     pub(crate) fn to_send(&self) -> Sent {
         let mut state = self.state.lock();
-        let resets = state.renewal.as_ref().map_or(0, |renewal| renewal.resets);
-        Sent { token: state.encoded(), deps: state.known.clone(), resets }
+        Sent { token: state.encoded(), deps: state.known.clone() }
     }
 
     /// Returns an upper bound on all timestamps that the session has seen. Its future writes get higher
     /// timestamps.
     pub fn clock(&self) -> Timestamp {
         self.state.lock().known.as_ref().map_or(Timestamp::ZERO, |known| known.clock())
-    }
-
-    pub(crate) fn known(&self) -> Option<Arc<Token>> {
-        self.state.lock().known.clone()
     }
 
     pub(crate) fn write_order(&self) -> &WriteOrder {
@@ -284,43 +319,28 @@ impl Session {
 
     /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range
     /// and level, if it succeeded.
-    pub(crate) fn observe(&self, sent: &Sent, token: &[u8], served: Option<Scope>) {
-        let decoded = Token::decode(token);
-        let mut state = self.state.lock();
-        if let (Some(served), Some(renewal)) = (served, &mut state.renewal)
-            && renewal.unserved.as_ref().is_some_and(|unserved| unserved.of == served)
-        {
-            renewal.unserved = None;
-        }
-        let taken = decoded.clone().and_then(|token| state.follow(sent, token));
-        if let Err(error) = taken {
-            if state.renewal.is_some() {
-                warn!(%error, "resetting the client's session");
-                state.reset(decoded.ok());
-                return;
+    ///
+    /// # Errors
+    /// If the token is invalid or foreign, or the call has outlived a reset. The session is then unchanged.
+    pub(crate) fn observe(&self, sent: &Sent, token: &[u8], served: Option<Scope>) -> Result<()> {
+        let token = Token::decode(token)?;
+        if let Some(binding) = &self.binding {
+            let mut owner = binding.lock()?;
+            if let Some(renewal) = &mut owner.renewal {
+                renewal.unserved.take_if(|unserved| Some(unserved.of) == served);
             }
-            let message = format!(
-                "the session is broken: the token of an earlier reply could not be \
-                 merged ({}). Start a new session",
-                error.message
-            );
-            state.broken.get_or_insert(Error { message, ..error });
+            if Arc::ptr_eq(&binding.owner, &self.state) {
+                return owner.follow(sent, token);
+            }
         }
+        self.state.lock().follow(sent, token)
     }
 
-    /// Resets a client's default session after the cluster rejected the token in `sent`. Returns false for an
-    /// explicit session or an empty token.
-    pub(crate) fn refused(&self, sent: &Sent, error: &Error) -> bool {
-        let mut state = self.state.lock();
-        let Some(renewal) = state.renewal.as_ref().filter(|_| !sent.token.is_empty()) else {
-            return false;
-        };
-        // Otherwise another operation has already reset it.
-        if renewal.resets == sent.resets {
-            warn!(%error, "resetting the client's session");
-            state.reset(None);
+    /// Resets a client's default session after the cluster has rejected its token.
+    pub(crate) fn refused(&self, error: &Error) {
+        if let Some(Ok(mut owner)) = self.binding.as_ref().map(Binding::lock) {
+            owner.reset(format!("its token was rejected ({error})"));
         }
-        true
     }
 
     /// Records that an operation failed because no replica had the session's dependencies. If such failures
@@ -328,17 +348,24 @@ impl Session {
     /// is reset.
     pub(crate) fn unserved(&self, of: Scope, began: Instant, error: &Error) {
         let now = Instant::now();
-        let mut state = self.state.lock();
+        let Some(Ok(mut state)) = self.binding.as_ref().map(Binding::lock) else { return };
         let Some(renewal) = &mut state.renewal else { return };
         // Failures that are far apart do not belong to the same run.
         let before = renewal.unserved.take().filter(|before| now - before.until < UNSERVED_MAX);
         let (of, since) = before.map_or((of, began), |before| (before.of, before.since));
         renewal.unserved = Some(Unserved { of, since, until: now });
         if now - since >= UNSERVED_MAX {
-            warn!(%error, "resetting the client's session: no replica has had its dependencies for {UNSERVED_MAX:?}");
-            state.reset(None);
+            state.reset(format!(
+                "no replica has had its dependencies for {UNSERVED_MAX:?} ({})",
+                error.reason
+            ));
         }
     }
+}
+
+/// Whether a node has rejected the token of a request.
+pub(crate) fn is_token_rejection(reason: Reason) -> bool {
+    matches!(reason, Reason::TokenForeign | Reason::TokenInvalid | Reason::TokenFromFuture)
 }
 
 impl FromStr for Session {
@@ -359,7 +386,7 @@ mod tests {
 
     /// Delivers `token` as the reply to a command that was sent with `sent`.
     fn observe(session: &Session, sent: &Sent, token: &Token) {
-        session.observe(sent, &token.encode(), None);
+        session.observe(sent, &token.encode(), None).unwrap();
     }
 
     /// Delivers a first reply.
@@ -445,7 +472,7 @@ mod tests {
         let fails = async |session: &Session, range| {
             let began = Instant::now();
             tokio::time::sleep(Duration::from_secs(10)).await;
-            session.unserved(scope(range), began, &error);
+            session.bind().unserved(scope(range), began, &error);
             session.token().is_none()
         };
         let (own, other) = (Session::client_default(), Session::new());
@@ -453,10 +480,16 @@ mod tests {
             begin(session, &met(4, 1000));
             assert!(!fails(session, 4).await && !fails(session, 4).await);
             // A success in between shows that the dependency has arrived.
-            session.observe(&session.to_send(), &met(4, 1001).encode(), Some(scope(4)));
+            session
+                .bind()
+                .observe(&session.to_send(), &met(4, 1001).encode(), Some(scope(4)))
+                .unwrap();
             assert!(!fails(session, 4).await && !fails(session, 4).await);
             // A success in another range proves nothing about this one.
-            session.observe(&session.to_send(), &met(5, 1002).encode(), Some(scope(5)));
+            session
+                .bind()
+                .observe(&session.to_send(), &met(5, 1002).encode(), Some(scope(5)))
+                .unwrap();
         }
         tokio::time::sleep(UNSERVED_MAX).await;
         assert!(!fails(&own, 4).await, "the earlier failures are too old");
@@ -465,22 +498,17 @@ mod tests {
     }
 
     #[test]
-    fn the_default_session_adopts_a_token_that_it_cannot_merge() {
+    fn a_call_of_an_old_generation_cannot_change_the_new_one() {
         let session = Session::client_default();
         begin(&session, &met(4, 1000));
-        let sent = session.to_send();
-        // The cluster was restored from a backup.
-        let restored = Token::new(ClusterIdentity { incarnation: 2, ..CLUSTER });
-        observe(&session, &sent, &restored);
-        session.check().unwrap();
-        assert_eq!(session.to_send().token, restored.encode());
+        let (call, sent) = (session.bind(), session.to_send());
         let error = Error::new(Reason::TokenForeign, "of another cluster");
-        assert!(session.refused(&sent, &error), "it was already reset");
-        assert_eq!(session.to_send().token, restored.encode());
-        assert!(session.refused(&session.to_send(), &error));
-        assert_eq!(session.token(), None);
-        assert!(!session.refused(&session.to_send(), &error), "the token is empty");
-        assert!(!Session::new().refused(&sent, &error));
+        call.branch().unwrap().refused(&error);
+        assert_eq!(call.bind().check().unwrap_err().reason, Reason::SessionReset);
+        begin(&session.bind(), &met(5, 900));
+        assert!(call.observe(&sent, &met(4, 1001).encode(), None).is_err());
+        call.refused(&error);
+        assert_eq!(session.to_send().token, met(5, 900).encode());
     }
 
     #[test]
@@ -514,19 +542,15 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_reply_token_breaks_the_session_but_keeps_its_state() {
+    fn an_invalid_reply_token_leaves_the_session_unchanged() {
         let foreign = Token::new(ClusterIdentity { incarnation: 2, ..CLUSTER }).encode();
         for (token, reason) in
             [(&b""[..], Reason::TokenInvalid), (&foreign[..], Reason::TokenForeign)]
         {
             let session = Session::new();
             begin(&session, &met(4, 1000));
-            session.check().unwrap();
-            session.observe(&Sent::default(), token, None);
-            begin(&session, &met(5, 2000));
-            assert_eq!(session.check().unwrap_err().reason, reason);
-            assert_eq!(session.clock(), Timestamp::from_ms(2000));
-            assert!(Session::new().join(&session).is_err());
+            assert_eq!(session.observe(&Sent::default(), token, None).unwrap_err().reason, reason);
+            assert_eq!(session.to_send().token, met(4, 1000).encode());
         }
     }
 }

@@ -169,8 +169,9 @@ impl Keyspace {
         let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
         let enclosing = RUNNING.try_with(Vec::clone).unwrap_or_default();
         let mut moment: Option<Arc<Moment>> = None;
+        let handle = &self.for_call();
         loop {
-            let tx = Tx::new(self, moment.clone());
+            let tx = Tx::new(handle, moment.clone());
             let run = trace.next_run();
             let result = tx.enclose(function(tx.clone())).instrument(run.clone()).await;
             let buffer = tx.close().await;
@@ -182,8 +183,8 @@ impl Keyspace {
                 return Ok(result);
             }
             let changed = match result.is_ok() {
-                true => buffer.commit(self, &enclosing).instrument(run).await?,
-                false => buffer.validate(self).instrument(run).await?,
+                true => buffer.commit(handle, &enclosing).instrument(run).await?,
+                false => buffer.validate(handle).instrument(run).await?,
             };
             let Some(changed) = changed else { return Ok(result) };
             buffer.check_repeatable(&changed)?;

@@ -39,7 +39,7 @@ impl Keyspace {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<Bytes>) -> F,
     ) -> Result<Answer<Option<Bytes>>, E> {
-        let strict = self.clone().with_level(Level::Strict).with_accept([]);
+        let strict = self.for_call().with_level(Level::Strict).with_accept([]);
         let (key, deadline, mut pause) = (key.as_ref(), self.deadline(Instant::now()), PAUSE.0);
         loop {
             let old = strict.get(key).await?.value;

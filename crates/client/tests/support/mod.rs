@@ -400,6 +400,8 @@ impl State {
                 locks::apply(&mut self.values, operation, version)
             }
             Operation::Scan(scan) => return self.scan(&scan, &range),
+            // A test supplies the page.
+            Operation::Query(_) => return v1::reply::Result::Scan(v1::ScanResult::default()),
             Operation::Put(put) if !siblings => {
                 self.values.insert(put.key, (put.value, version.clone()));
                 v1::reply::Result::Write(v1::WriteResult { version: Some(version) })

@@ -13,7 +13,7 @@ use super::{Next, Place, Relay, Replacement, Run, Served, WriteNote};
 use crate::api::client::IntoRead;
 use crate::api::moment::Moment;
 use crate::model::receipt::ReceiptDetail;
-use crate::model::session::{Sent, Session};
+use crate::model::session::Sent;
 use crate::net::ids::Ticket;
 use crate::net::link::{Flight, Link, Permit, Reach, Unanswered, attempt_timeout, is_success};
 use crate::net::routes::Route;
@@ -69,8 +69,10 @@ impl Run<'_> {
                 Some(permit)
             };
             // Read the token before assigning the id, so that the birth is above every timestamp in it.
-            let session = self.call.keyspace.options().session.as_ref();
-            self.sent = session.map(Session::to_send).unwrap_or_default();
+            if let Some(session) = &self.session {
+                self.sent = session.to_send();
+                session.check().map_err(|error| (error, Place::Seeds))?;
+            }
             if !self.call.write || self.prepare_id(&destination, &operation, &mut permit).await? {
                 return self.send(destination, operation, permit).await;
             }
@@ -235,11 +237,16 @@ impl Run<'_> {
         let Attempt { route, node, may_forward, offers_id, sent, .. } = attempt;
         self.sent = sent;
         let (scope, refused) = ((route.range, options.level), !is_success(&reply));
-        if let Some(session) = &options.session
+        if let Some(session) = &self.session
             // An error reply may have no token.
             && !(refused && reply.token.is_empty())
+            && let Err(error) = session.observe(&self.sent, &reply.token, (!refused).then_some(scope))
+            && !refused
         {
-            session.observe(&self.sent, &reply.token, (!refused).then_some(scope));
+            (self.unknown, self.is_unmerged) = (self.call.write, true);
+            let message =
+                format!("the session token of the reply cannot be merged: {}", error.message);
+            return Err((Error { message, ..error }, place));
         }
         match reply.result {
             Some(v1::reply::Result::Error(wire)) => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use latitude_types::{Error, Outcome, Reason};
 
 use super::{Call, Run};
+use crate::model::session::Session;
 
 impl Run<'_> {
     /// The most useful error so far, and where it occurred. A node's explanation is preferred to
@@ -46,11 +47,31 @@ impl Run<'_> {
     }
 
     /// Sets the outcome of the final error: `Unknown` for a write if any attempt may have taken effect,
-    /// otherwise `NotApplied`.
+    /// otherwise `NotApplied`. If the client's session was reset, the error reports that instead of its own cause.
     pub(super) fn final_error(&self, error: Error) -> Error {
         let unknown = self.call.write && (self.unknown || error.may_have_applied());
         let outcome = if unknown { Outcome::Unknown } else { Outcome::NotApplied };
-        Error { outcome, ..error }
+        let reset = self.session.as_ref().and_then(|session| {
+            self.count_failure(session, &error);
+            session.check().err()
+        });
+        Error { outcome, ..reset.unwrap_or(error) }
+    }
+
+    /// Reports an error that the session has caused, which may reset it.
+    fn count_failure(&self, session: &Session, error: &Error) {
+        if !self.call.may_reset_session {
+            return;
+        }
+        match (error.reason, self.scope) {
+            (Reason::NotFolded | Reason::ReplicaBehind, Some(scope)) => {
+                session.unserved(scope, self.started, error)
+            }
+            _ if self.is_token_rejected => {
+                session.refused(error);
+            }
+            _ => {}
+        }
     }
 }
 

@@ -14,10 +14,6 @@ use crate::net::routes::Route;
 /// After this many consecutive redirects, routes are probably changing, and the client backs off.
 const REDIRECTS_AT_ONCE: u32 = 3;
 
-/// How often one operation may reset the client's default session. Replies to concurrent commands can bring
-/// the rejected token back.
-const SESSION_RESETS_MAX: u32 = 3;
-
 impl Run<'_> {
     /// Records a failed attempt and decides the next step.
     pub(super) fn on_failure(&mut self, error: Error, place: Place) -> Step {
@@ -67,6 +63,9 @@ impl Run<'_> {
             self.unknown = false;
             return Step::Fail(error.clone());
         }
+        if self.is_unmerged || error.reason == Reason::SessionReset {
+            return Step::Fail(error.clone());
+        }
         if self.repair_id(error.reason) {
             return Step::AtOnce;
         }
@@ -76,10 +75,8 @@ impl Run<'_> {
             (Reason::TokenFromFuture, Place::Node { node, route }) => {
                 return self.on_token_from_future(error, *node, route);
             }
-            (Reason::TokenFromFuture | Reason::TokenInvalid | Reason::TokenForeign, _)
-                if self.reset_session(error) =>
-            {
-                return Step::AtOnce;
+            (Reason::TokenFromFuture | Reason::TokenInvalid | Reason::TokenForeign, _) => {
+                return self.on_rejected_token(error);
             }
             _ => {}
         }
@@ -223,21 +220,9 @@ impl Run<'_> {
         self.no_room.take().map(|refusal| self.wait_for_capacity(&refusal))
     }
 
-    /// Resets the client's default session after its token was rejected, and returns whether the operation
-    /// may retry. A write that may have taken effect must keep its id, whose birth depends on the old
-    /// session, so it may not.
-    fn reset_session(&mut self, error: &Error) -> bool {
-        let session = self.call.keyspace.options().session.as_ref();
-        if self.unknown || self.session_resets >= SESSION_RESETS_MAX {
-            return false;
-        }
-        let begins = session.is_some_and(|session| session.refused(&self.sent, error));
-        if begins {
-            self.session_resets += 1;
-            self.ticket = None;
-            self.tried.clear();
-        }
-        begins
+    fn on_rejected_token(&mut self, error: &Error) -> Step {
+        self.is_token_rejected = !self.sent.token.is_empty();
+        Step::Fail(error.clone())
     }
 
     /// Handles a token that is ahead of a node's clock. Either one may be wrong, so the other replicas
@@ -248,10 +233,7 @@ impl Run<'_> {
             return Step::AtOnce;
         }
         if !self.token_accepted {
-            return match self.reset_session(error) {
-                true => Step::AtOnce,
-                false => Step::Fail(error.clone()),
-            };
+            return self.on_rejected_token(error);
         }
         // Another node accepted the token, but only this leader can serve the operation. With a wrong clock
         // it will soon lose its leadership.

@@ -7,7 +7,7 @@ use super::position::Cursor;
 use super::{Position, Watch};
 use crate::api::keyspace::Keyspace;
 use crate::api::scan::empty_span;
-use crate::model::session::Session;
+use crate::model::session::{Sent, is_token_rejection};
 
 /// The options of a watch. Await it to get the [`Watch`].
 ///
@@ -112,21 +112,14 @@ impl WatchBuilder {
         // A position without marks is from a watch that has not returned its first initial content yet.
         let initial = self.initial || self.from.is_some();
         let mut cursor = self.from.as_ref().map(Cursor::at).unwrap_or_default();
-        if let Some(session) = &self.keyspace.options().session {
-            let both = Session::new();
-            if !cursor.token.is_empty() {
-                both.observe(&both.to_send(), &cursor.token, None);
-            }
+        let keyspace = self.keyspace.for_call();
+        if let Some(session) = &keyspace.options().session {
+            let both = session.fork()?;
             // A position from before a recovery has a foreign token. The node decides whether it can go on.
-            cursor.token = match both.join(session) {
-                Err(error) if error.reason == Reason::TokenForeign => {
-                    session.check().map(|()| session.to_send())?
-                }
-                joined => joined.map(|()| both.to_send())?,
-            }
-            .token;
+            let _ = both.observe(&Sent::default(), &cursor.token, None);
+            cursor.token = both.to_send().token;
         }
-        let mut watch = Watch::start(self.keyspace, self.span?, cursor, initial, self.passes_stuck);
+        let mut watch = Watch::start(keyspace, self.span?, cursor, initial, self.passes_stuck);
         if self.has_barrier {
             watch.start_barrier();
         }
@@ -142,10 +135,14 @@ impl IntoFuture for WatchBuilder {
         Box::pin(async move {
             let (initial, resumes) = (self.initial, self.from.is_some());
             let mut watch = self.start()?;
-            match watch.establish(!initial && !resumes).await {
-                Ok(()) => Ok(watch),
-                Err(error) => Err(if resumes { foreign(error) } else { error }),
+            let Err(error) = watch.establish(!initial && !resumes).await else { return Ok(watch) };
+            if let Some(session) = &watch.keyspace.options().session {
+                if is_token_rejection(error.reason) && !resumes {
+                    session.refused(&error);
+                }
+                session.check()?;
             }
+            Err(if resumes { foreign(error) } else { error })
         })
     }
 }

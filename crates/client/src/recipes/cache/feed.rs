@@ -20,7 +20,6 @@ use crate::api::run::Call;
 use crate::api::scan::Scan;
 use crate::api::watch::{Changes, Event, Watch};
 use crate::model::entry::Entry;
-use crate::model::session::Session;
 
 /// The complete time is renewed at this interval, while the last read is recent. Otherwise the ranges stay quiet.
 const RENEW_EVERY: Duration = Duration::from_millis(150);
@@ -35,8 +34,6 @@ struct Feed {
     causal: Keyspace,
     keys: Scan,
     watch: Watch,
-    /// The session of the watch alone.
-    session: Session,
     bytes_max: usize,
     content: Arc<Mutex<Content>>,
 }
@@ -48,13 +45,13 @@ pub(super) async fn start(
     bytes_max: usize,
     content: Arc<Mutex<Content>>,
 ) -> Result<AbortHandle> {
-    let (session, patience) = (Session::new(), keyspace.options().timeout);
+    let patience = keyspace.options().timeout;
     let keyspace = keyspace.with_accept([]);
-    let log = keyspace.clone().with_level(Level::Sequential).with_session(session.clone());
+    let log = keyspace.clone().with_level(Level::Sequential).without_session();
     let watch = log.watch(prefix).initial().await?;
     let causal = keyspace.with_level(Level::Causal).without_session().with_timeout(REPORT_TIMEOUT);
     let causal = causal.without_max_staleness();
-    let mut feed = Feed { causal, keys: Scan::prefix(prefix), watch, session, bytes_max, content };
+    let mut feed = Feed { causal, keys: Scan::prefix(prefix), watch, bytes_max, content };
     let late = || {
         Error::new(
             Reason::DeadlineExceeded,
@@ -115,7 +112,7 @@ impl Feed {
     /// Applies the next events, and returns the rest of their frame. Cancel-safe.
     async fn next(&mut self) -> Result<Changes> {
         let mut changes = self.watch.next().await?;
-        let (token, content) = (self.session.known(), &mut *self.content.lock());
+        let (token, content) = (self.watch.token().map(Arc::new), &mut *self.content.lock());
         let size = |entry: &Entry| entry.size() + ROW_BYTES;
         // The initial content omits deleted keys, but its token covers them.
         let mut has_deletions = content.complete.is_none();

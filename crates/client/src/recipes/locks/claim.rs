@@ -20,6 +20,7 @@ use crate::api::keyspace::Keyspace;
 use crate::api::run::{Call, Unsettled};
 use crate::model::answer::unexpected_reply;
 use crate::model::entry::{checked_key, ttl_ms};
+use crate::model::session::is_token_rejection;
 use crate::net::stopwatch::Stopwatch;
 use crate::recipes::consumer::CONSUMERS;
 
@@ -56,7 +57,7 @@ impl Claim {
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         let ttl = Duration::from_millis(ttl_ms(ttl)?);
-        Ok(Self { keyspace: keyspace.for_locks(), key: checked_key(name)?, value, ttl })
+        Ok(Self { keyspace: keyspace.for_locks().for_call(), key: checked_key(name)?, value, ttl })
     }
 
     /// Tries to take the lock within `timeout`. Also returns a future that ends when a late or uncertain
@@ -76,14 +77,15 @@ impl Claim {
         let unsettled = Unsettled::default();
         // HAZARD: the TTL may start at any attempt, so the guard counts from before the first one.
         let mut sent = self.stopwatch();
-        let result = match self.send_lock(timeout, &unsettled).await {
-            Ok(result) if result.applied => result,
-            Ok(_) => return drop(report.send(Ok(Claimed::Held))),
-            Err(error) => {
-                drop(report.send(Err(error)));
-                return self.settle(&unsettled).await;
-            }
-        };
+        let result =
+            match self.send_lock(self.keyspace.clone().with_timeout(timeout), &unsettled).await {
+                Ok(result) if result.applied => result,
+                Ok(_) => return drop(report.send(Ok(Claimed::Held))),
+                Err(error) => {
+                    drop(report.send(Err(error)));
+                    return self.settle(&unsettled).await;
+                }
+            };
         if InjectedBug::GuardFromReply.is_on() {
             sent = self.stopwatch();
         }
@@ -107,7 +109,10 @@ impl Claim {
         let deadline = self.cleanup_deadline();
         while unsettled.is_pending() && Instant::now() < deadline {
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.send_lock(left.min(self.keyspace.options().timeout), unsettled).await {
+            // The session may be the cause of the failure, and nobody would see the error of its reset.
+            let keyspace = self.keyspace.clone().without_session();
+            let keyspace = keyspace.with_timeout(left.min(self.keyspace.options().timeout));
+            match self.send_lock(keyspace, unsettled).await {
                 Ok(result) if result.applied => return self.release(result.fence, drop).await,
                 Err(error) if error.is_retryable() || error.reason == Reason::DeadlineExceeded => {
                     sleep(RETRY_PAUSE).await;
@@ -120,13 +125,34 @@ impl Claim {
     /// Releases the lock, and reports whether it was still held. After a reported failure, it keeps trying.
     pub(super) async fn release(&self, fence: u64, report: impl FnOnce(Result<bool>)) {
         let deadline = self.cleanup_deadline();
-        let unlock = |_: &_| Wire::Unlock(v1::Unlock { key: self.key.clone(), fence });
-        let call = Call::log_write("unlock", &self.keyspace, &self.key, &unlock);
-        let mut result = send(&call).await;
+        let mut result = self.send_unlock(fence).await;
         report(result.clone().map(|result| result.applied));
         while result.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
-            result = send(&call).await;
+            result = self.send_unlock(fence).await;
+        }
+    }
+
+    /// A release may run in the background, so it never resets the session. If that has ended, it goes on without one.
+    async fn send_unlock(&self, fence: u64) -> Result<v1::LockResult> {
+        let unlock = |_: &_| Wire::Unlock(v1::Unlock { key: self.key.clone(), fence });
+        let sessionless = self.keyspace.clone().without_session();
+        let current = match &self.keyspace.options().session {
+            Some(session) => self.keyspace.clone().with_session(session.rebind()),
+            None => sessionless.clone(),
+        };
+        let call = Call::log_write("unlock", &current, &self.key, &unlock);
+        let result = send(&Call { may_reset_session: false, ..call }).await;
+        let Err(error) = &result else { return result };
+        if !is_token_rejection(error.reason) && error.reason != Reason::SessionReset {
+            return result;
+        }
+        let again = send(&Call::log_write("unlock", &sessionless, &self.key, &unlock)).await;
+        // If the first request may have released the lock, the second cannot tell whether it was still held.
+        if error.may_have_applied() && !again.as_ref().is_ok_and(|again| again.applied) {
+            result
+        } else {
+            again
         }
     }
 
@@ -146,8 +172,7 @@ impl Claim {
         Ok(result.applied.then(|| Term::new(sent, result.valid_ms, self.ttl)))
     }
 
-    async fn send_lock(&self, timeout: Duration, unsettled: &Unsettled) -> Result<v1::LockResult> {
-        let keyspace = self.keyspace.clone().with_timeout(timeout);
+    async fn send_lock(&self, keyspace: Keyspace, unsettled: &Unsettled) -> Result<v1::LockResult> {
         let ttl_ms = self.ttl.as_millis() as u64;
         let lock = |_: &_| {
             Wire::Lock(v1::Lock { key: self.key.clone(), value: self.value.clone(), ttl_ms })

@@ -88,9 +88,9 @@ impl Keyspace {
         }
         let level = if self.options().staleness_max.is_some() { Level::Strict } else { level };
         let deadline = self.deadline(Instant::now());
-        let mut moment = Arc::new(Moment::required(level));
+        let (handle, mut moment) = (self.for_call(), Arc::new(Moment::required(level)));
         loop {
-            let tx = Tx::new(self, Some(Arc::clone(&moment)));
+            let tx = Tx::new(&handle, Some(Arc::clone(&moment)));
             let result = tx.enclose(function(View(tx.clone()))).instrument(trace.next_run()).await;
             let buffer = tx.close().await;
             // The moment decides, because the function may have caught the error of a discarded run.
