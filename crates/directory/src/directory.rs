@@ -545,7 +545,7 @@ mod tests {
             Directory::from_rows(9, range(1, 1, b"", None, &[1, 2, 3]), rows).unwrap()
         };
         assert_eq!(again(&sample), sample);
-        assert_eq!((sample.level(), sample.is_paused()), (0, false));
+        assert!(!sample.is_paused());
         // The meta range's own row overrides the `meta` argument.
         let meta = range(1, 1, b"", None, &[4]);
         records.push((key::range(meta.id), meta.encode()));

@@ -131,7 +131,7 @@ fn a_change_adds_one_replica_of_the_next_generation_on_a_node_that_is_up() {
     assert!(begin(&record, &[(1, 1), (2, 1), (3, 2)]).is_ok());
 
     let (leaving, gone) = (node(4).leave(), node(5).forget());
-    let nodes = Directory::of_meta(record.clone(), [leaving.unwrap(), gone.unwrap()]);
+    let nodes = Directory::of_meta(record.clone(), [leaving.unwrap(), gone]);
     for id in [4, 5] {
         let begun = record.begin(placement(&[(1, 1), (id, 2)]), &nodes);
         assert_eq!(begun, Err(ChangeError::NotUp(NodeId(id))));

@@ -11,7 +11,7 @@ use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::cluster::Cluster;
 use crate::cluster::replica_choice::ReplicaChoice;

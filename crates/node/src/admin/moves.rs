@@ -21,7 +21,6 @@ pub(crate) async fn move_replica(
     control: &Control,
     request: v1::MoveReplicaRequest,
 ) -> Result<v1::MoveReplicaReply, Error> {
-    let own = control.cluster.node()?;
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
     let (range, from, to) =
         (RangeId(request.range_id), NodeId(request.from_node), NodeId(request.to_node));

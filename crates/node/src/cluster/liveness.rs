@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{Error, NodeId, Reason, ReplicaId};
+use latitude_types::{NodeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;

@@ -5,7 +5,6 @@ mod distant;
 use anyhow::ensure;
 use latitude_client::{Level, wire};
 use latitude_rpc::pb::peer::Class;
-use latitude_sim::Layout;
 use latitude_sim::cluster::Crash;
 use tokio::time::sleep;
 

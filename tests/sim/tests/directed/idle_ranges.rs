@@ -2,8 +2,6 @@
 //!
 //! A replica stops if it applies an entry below a timestamp that it has closed, and that fails a script.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_directory::{KeyspaceOptions, key};
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, KeyspaceId, Outcome};
-use tokio::time::Instant;
+use latitude_types::{Error, Key, KeyspaceId};
 
 use crate::admin::invalid;
 use crate::kv::request::ttl_of;

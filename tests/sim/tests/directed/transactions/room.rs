@@ -6,7 +6,6 @@ mod hand_over;
 use anyhow::{Result, ensure};
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, Reason, Transaction, wire};
-use latitude_sim::Layout;
 use tokio::time::sleep;
 
 use super::super::script::{SECOND, Script, command, layout, play, put, split_at};

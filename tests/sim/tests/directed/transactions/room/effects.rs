@@ -5,10 +5,9 @@ use futures::future::join_all;
 use latitude_client::wire::command::Operation;
 use latitude_client::wire::commit_result::Failed;
 use latitude_client::{Level, Reason, wire};
-use latitude_sim::Layout;
 use tokio::time::sleep;
 
-use super::super::super::script::{SECOND, Script, command, layout, play, split_at};
+use super::super::super::script::{SECOND, Script, command, layout, play};
 use super::super::spans::{commit_if, scanned};
 use super::super::{
     Sent, Write, commit, ensure_refused, in_keyspace, result, until_settled, with_id, write,
