@@ -1,9 +1,10 @@
 //! Counters at the limits of 64 bits: no add passes them unnoticed, and no read returns a clamped sum.
 
 use futures::TryStreamExt;
+use latitude_sim::workload::KEYSPACE;
 
 use super::*;
-use crate::directed::script::{KEYSPACE, get};
+use crate::directed::script::get;
 
 const LEVELS: [Level; 4] = [Level::Strict, Level::Sequential, Level::Causal, Level::Eventual];
 const TWICE_MAX: &str = "18446744073709551614";
