@@ -25,9 +25,7 @@ class Guard:
             sent_wall = real_wall() - (now() - sent)
         self.fence = result.fence
         """It is higher for each new holder. Pass it to the protected resource, which rejects lower ones."""
-        # Its commands must not wait in the client's queue.
-        self._context = dataclasses.replace(context, is_urgent=True, is_background=True)
-        self._take, self._pid = take, os.getpid()
+        self._context, self._take, self._pid = context, take, os.getpid()
         self._valid_until = sent + result.valid_ms / 1000
         self._valid_until_wall = sent_wall + result.valid_ms / 1000
         self._ended = threading.Event()
@@ -58,7 +56,7 @@ class Guard:
         unlock = pb.Unlock(key=self._take.lock.key, fence=self.fence)
         deadline = min(max(self._valid_until, now() + 1), now() + 10)
         try:
-            await self._context.execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
+            await self._urgent().execute(pb.Command(keyspace=self._take.keyspace, unlock=unlock), deadline)
         except LatitudeError:
             return
 
@@ -73,9 +71,13 @@ class Guard:
         finally:
             await self.release()
 
+    def _urgent(self) -> Context:
+        """A guard's commands pass the client's queue, and outlive a reset of the session."""
+        return dataclasses.replace(self._context, is_urgent=True, is_background=True)
+
     def _renew(self, sent: float) -> None:
         # A renewal must not wait for the writes of the caller's session.
-        context = dataclasses.replace(self._context, session=Session(resets=True), waiters=ThreadWaiter)
+        context = dataclasses.replace(self._urgent(), session=Session(resets=True), waiters=ThreadWaiter)
         lock = self._take.lock
         renew = pb.RenewLock(key=lock.key, fence=self.fence, ttl_ms=lock.ttl_ms)
         command = pb.Command(keyspace=self._take.keyspace, renew_lock=renew)
