@@ -1,8 +1,10 @@
-//! A node's counters, from its `/metrics`.
+//! The counters and histograms of nodes, from `/metrics` and the load report.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use latitude_client::Client;
+use latitude_client::wire::Latencies;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -10,6 +12,9 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Part of the response that a node with TLS gives to plain HTTP.
 const TLS_NOTICE: &str = "This node speaks TLS";
+/// The layout of [`Latencies`]. The bound is in seconds, and doubles after four buckets.
+const REPORT_BUCKETS: usize = 80;
+const REPORT_FIRST_BOUND: f64 = 25e-6;
 
 /// A node's counters since it started.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -118,8 +123,8 @@ pub(crate) fn sum(text: &str, name: &str) -> Option<f64> {
 fn parse(text: &str) -> Option<Counts> {
     let value = |name| sum(text, name);
     Some(Counts {
-        syncs: value("latitude_store_syncs")?,
-        sync_completions: value("latitude_store_sync_completions")?,
+        syncs: value("latitude_syncs_total")?,
+        sync_completions: value("latitude_synced_writes_total")?,
         entries: value("latitude_entry_operations_count")?,
         entry_operations: value("latitude_entry_operations_sum")?,
         waits: value("latitude_sequential_waits_total"),
@@ -133,26 +138,25 @@ fn parse(text: &str) -> Option<Counts> {
 pub(crate) struct Buckets(Vec<(f64, u64)>);
 
 impl Buckets {
-    /// `labels` selects a series: the text that follows the label `le`.
-    fn parse(text: &str, name: &str, labels: &str) -> Self {
+    fn parse(text: &str, name: &str) -> Self {
         let bucket = |line: &str| {
             let rest = line.strip_prefix(name)?.strip_prefix("_bucket{le=\"")?;
             let (bound, rest) = rest.split_once('"')?;
-            let count = rest.strip_prefix(labels)?.strip_prefix("} ")?;
+            let count = rest.strip_prefix("} ")?;
             let bound = if bound == "+Inf" { f64::INFINITY } else { bound.parse().ok()? };
             Some((bound, count.trim().parse().ok()?))
         };
         Self(text.lines().filter_map(bucket).collect())
     }
 
-    /// Adds the values of a histogram with the same bounds. Either may be empty.
-    fn add(&mut self, other: Self) {
-        for (at, (bound, count)) in other.0.into_iter().enumerate() {
-            match self.0.get_mut(at) {
-                Some((_, sum)) => *sum += count,
-                None => self.0.push((bound, count)),
-            }
-        }
+    /// Sums histograms of the load report. Their bounds become seconds.
+    fn of_report(histograms: &[&Latencies]) -> Self {
+        let mut count = 0;
+        let bucket = |at: usize| {
+            count += histograms.iter().filter_map(|of| of.buckets.get(at)).sum::<u64>();
+            (REPORT_FIRST_BOUND * (at as f64 / 4.0).exp2(), count)
+        };
+        Self((0..REPORT_BUCKETS).map(bucket).collect())
     }
 
     /// Returns the increase since `before`.
@@ -180,24 +184,21 @@ impl Buckets {
 /// # Errors
 /// If the request fails, or the response lacks this metric.
 pub(crate) async fn folded(address: &str) -> Result<Buckets> {
-    let buckets =
-        Buckets::parse(&metrics(address).await?, "latitude_local_write_folded_seconds", "");
+    let buckets = Buckets::parse(&metrics(address).await?, "latitude_local_write_folded_seconds");
     ensure!(!buckets.0.is_empty(), "the node at {address} does not report the fold delay metric");
     Ok(buckets)
 }
 
-/// Reads the histogram of the time, in seconds, that successful puts and deletes have spent in these nodes.
+/// Reads the histogram of the time, in seconds, that successful writes have spent in the nodes.
 ///
 /// # Errors
-/// If a request fails.
-pub(crate) async fn successful_writes(addresses: &[String]) -> Result<Buckets> {
-    let mut all = Buckets(Vec::new());
-    for address in addresses {
-        // `latitude_operation_seconds` would include the refused ones.
-        let text = metrics(address).await?;
-        all.add(Buckets::parse(&text, "latitude_request_seconds", ",operation=\"write\""));
-    }
-    Ok(all)
+/// If the request fails, or a node does not respond.
+pub(crate) async fn successful_writes(client: &Client) -> Result<Buckets> {
+    // `latitude_operation_seconds` would include the refused ones.
+    let report = timeout(TIMEOUT, client.admin().load("", 1)).await??;
+    ensure!(report.nodes.iter().all(|node| node.answered), "a node did not report its load");
+    let all = report.nodes.iter().flat_map(|node| &node.latencies);
+    Ok(Buckets::of_report(&all.filter(|of| of.writes).collect::<Vec<_>>()))
 }
 
 #[cfg(test)]
@@ -208,12 +209,21 @@ mod tests {
     fn quantiles_are_bounds_of_buckets() {
         let text = "# TYPE x histogram\nx_sum 3.1\nx_count 4\nx_bucket{le=\"0.1\"} 1\n\
                     x_bucket{le=\"0.2\"} 3\nx_bucket{le=\"+Inf\"} 4\n";
-        let buckets = Buckets::parse(text, "x", "");
+        let buckets = Buckets::parse(text, "x");
         assert_eq!(buckets.count(), 4);
         assert_eq!([0.25, 0.5, 0.75].map(|share| buckets.quantile(share)), [0.1, 0.2, 0.2]);
         assert!(buckets.quantile(0.99).is_infinite());
         let earlier = Buckets(vec![(0.1, 1), (0.2, 1), (f64::INFINITY, 1)]);
         assert_eq!(buckets.since(&earlier).quantile(0.5), 0.2);
+    }
+
+    #[test]
+    fn histograms_of_the_load_report_are_summed() {
+        let of = |buckets: &[u64]| Latencies { buckets: buckets.into(), ..Default::default() };
+        let (short, long) = (of(&[2]), of(&[1, 0, 0, 0, 1]));
+        let both = Buckets::of_report(&[&short, &long]);
+        assert_eq!([0.75, 1.0].map(|share| both.quantile(share)), [25e-6, 50e-6]);
+        assert_eq!(both.since(&Buckets::of_report(&[&short])).count(), 2);
     }
 
     #[test]
@@ -224,8 +234,8 @@ mod tests {
 
     #[test]
     fn counters_are_matched_by_full_name() {
-        let text = "HTTP/1.0 200 OK\r\n\r\n# TYPE latitude_store_syncs gauge\n\
-                    latitude_store_syncs 5\nlatitude_store_sync_completions 9\n\
+        let text = "HTTP/1.0 200 OK\r\n\r\n# TYPE latitude_syncs counter\n\
+                    latitude_syncs_total 5\nlatitude_synced_writes_total 9\n\
                     latitude_entry_operations_sum 12.0\nlatitude_entry_operations_count 3\n\
                     latitude_entry_operations_bucket{le=\"1.0\"} 0\n";
         let counts = |waits| Counts {
@@ -243,6 +253,6 @@ mod tests {
         assert_eq!(all, counts(Some(7.0)));
         let since = all.since(all);
         assert_eq!((since.syncs, since.waits), (0.0, Some(0.0)));
-        assert_eq!(parse("latitude_store_syncs 5\n"), None);
+        assert_eq!(parse("latitude_syncs_total 5\n"), None);
     }
 }

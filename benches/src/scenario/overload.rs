@@ -44,7 +44,7 @@ and so do as many idle clients on another thread.
 with --node-cpus, and lower their capacity with --ranges
   OK/S          successful replies per second that arrived in the phase
   P50, P99      latency of successful puts, from the time at which they were due
-  IN NODES      the P99 of the time that the successful attempts spent in the nodes, rounded up to their metric's \
+  IN NODES      the P99 of the time that the successful attempts spent in the nodes, rounded up to their histogram's \
 next bucket
   NORMAL AFTER  time from the overload's last failed put until two seconds in a row are normal: 95 % of their puts \
 succeed within twice the first P99. A dash in the last row means never
@@ -243,9 +243,10 @@ impl Sample {
         sleep_until(time).await;
         let locks = locks.each_ref().map(LockProbe::report);
         let own = Usage::own()?;
+        let client = subject.creator();
         let (elections, writes) = tokio::join!(
             totals(&subject.addresses, ["latitude_elections_total"]),
-            successful_writes(&subject.addresses),
+            successful_writes(&client),
         );
         Ok(Self { elections: elections.ok().map(|[won]| won), writes: writes.ok(), locks, own })
     }

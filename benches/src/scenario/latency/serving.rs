@@ -60,7 +60,7 @@ async fn gets_received(cluster: &Cluster) -> Result<f64> {
         let page = metrics(&node.address().to_string()).await?;
         let gets = page
             .lines()
-            .filter(|line| line.starts_with("latitude_requests_total{operation=\"get\""));
+            .filter(|line| line.starts_with("latitude_operations_total{operation=\"get\""));
         total += gets.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>();
     }
     Ok(total)

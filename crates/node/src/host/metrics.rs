@@ -1,6 +1,6 @@
 //! The counters and histograms that the layers update. Each node has its own: several nodes can share a process.
 //!
-//! `docs/reference/metrics.md` lists them all. A name that was released stays.
+//! `docs/reference/metrics.md` lists them all. Dashboards depend on the names.
 
 mod conflicts;
 mod elections;
@@ -36,17 +36,6 @@ use self::shedding::Shedding;
 use self::traffic::Traffic;
 use super::stages::Stage;
 use super::syncs::Syncs;
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct RequestLabels {
-    operation: &'static str,
-    result: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct KindLabels {
-    operation: &'static str,
-}
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct ResultLabels {
@@ -133,8 +122,6 @@ pub(crate) struct Metrics {
     named_folds_refused: Counter,
     elections: Elections,
     conflicts: Conflicts,
-    requests: Family<RequestLabels, Counter>,
-    request_seconds: Family<KindLabels, Histogram>,
     entry_operations: Histogram,
     sequential_waits: Counter,
     expired_keys: Counter,
@@ -173,8 +160,6 @@ impl Metrics {
             named_folds_refused: Counter::default(),
             elections: Elections::default(),
             conflicts: Conflicts::default(),
-            requests: Family::default(),
-            request_seconds: Family::new_with_constructor(latencies),
             entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
             sequential_waits: Counter::default(),
             expired_keys: Counter::default(),
@@ -276,16 +261,6 @@ impl Metrics {
             self.elections.won.clone(),
         );
         registry.register(
-            "requests",
-            "Completed requests, by kind of reply; latitude_operations_total has more detail",
-            self.requests.clone(),
-        );
-        registry.register(
-            "request_seconds",
-            "Time a request took on this node; latitude_operation_seconds has more detail",
-            self.request_seconds.clone(),
-        );
-        registry.register(
             "entry_operations",
             "Operations in one log entry",
             self.entry_operations.clone(),
@@ -384,27 +359,12 @@ impl Metrics {
     }
 
     pub(crate) fn observe_reply(&self, command: CommandLabels, reply: &v1::Reply, took: Duration) {
-        use v1::reply::Result as Answer;
-        let (kind, result) = match &reply.result {
-            Some(Answer::Get(_) | Answer::GetPart(_)) => ("get", "ok".to_string()),
-            Some(Answer::Write(_) | Answer::Touch(_) | Answer::Edit(_)) => {
-                ("write", "ok".to_string())
-            }
-            Some(Answer::CompareAndSet(_)) => ("compare_and_set", "ok".to_string()),
-            Some(Answer::CounterAdd(_)) => ("counter_add", "ok".to_string()),
-            Some(Answer::Scan(_)) => ("scan", "ok".to_string()),
-            Some(Answer::GetMany(_)) => ("get_many", "ok".to_string()),
-            Some(Answer::Transact(_)) => ("transact", "ok".to_string()),
-            Some(Answer::Commit(_)) => ("commit", "ok".to_string()),
-            Some(Answer::Lock(_)) => ("lock", "ok".to_string()),
-            Some(Answer::Join(_)) => ("join", "ok".to_string()),
-            Some(Answer::Error(error)) => ("any", error.reason.clone()),
-            None => ("any", "INTERNAL".to_string()),
+        let result = match &reply.result {
+            Some(v1::reply::Result::Error(error)) => &error.reason,
+            Some(_) => "ok",
+            None => "INTERNAL",
         };
-        self.observe_operation(command, &result, took);
-        self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
-        let labels = KindLabels { operation: kind };
-        self.request_seconds.get_or_create(&labels).observe(took.as_secs_f64());
+        self.observe_operation(command, result, took);
     }
 
     /// Counts the reply to a client if it reports a conflict.

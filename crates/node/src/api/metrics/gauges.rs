@@ -215,19 +215,6 @@ const COUNTERS: &[Reading] = &[
     }),
 ];
 
-/// Released gauges that duplicate a counter: the gauge's name and the counter's name.
-const ALIASES: &[(&str, &str)] = &[
-    ("store_syncs", "syncs"),
-    ("store_sync_completions", "synced_writes"),
-    ("log_purges", "shortened_logs"),
-    ("snapshots_sent", "sent_snapshots"),
-    ("snapshots_received", "received_snapshots"),
-    ("snapshots_installed", "installed_snapshots"),
-    ("snapshots_broken", "broken_snapshots"),
-    ("snapshot_bytes_sent", "sent_snapshot_bytes"),
-    ("snapshot_bytes_received", "received_snapshot_bytes"),
-];
-
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct PeerLabels {
     peer: u32,
@@ -237,7 +224,6 @@ struct PeerLabels {
 pub(crate) struct Readings {
     gauges: Vec<Gauge>,
     counters: Vec<Counter>,
-    aliases: Vec<Gauge>,
     unfolded_age: Seconds,
     expiry_delay: Seconds,
     background: Background,
@@ -259,13 +245,6 @@ impl Readings {
             counter
         });
         let counters = counters.collect();
-        let aliases = ALIASES.iter().map(|(name, total)| {
-            let gauge = Gauge::default();
-            let help = format!("The former name of latitude_{total}_total");
-            registry.register(*name, help, gauge.clone());
-            gauge
-        });
-        let aliases = aliases.collect();
         let (unfolded_age, clock_offset, round_trip) =
             (Seconds::default(), Family::default(), Family::default());
         registry.register(
@@ -292,7 +271,6 @@ impl Readings {
         Self {
             gauges,
             counters,
-            aliases,
             unfolded_age,
             expiry_delay,
             background: Background::register(registry),
@@ -320,12 +298,8 @@ impl Readings {
         for (gauge, (_, _, read)) in self.gauges.iter().zip(GAUGES) {
             gauge.set(read(&at) as i64);
         }
-        for (counter, (name, _, read)) in self.counters.iter().zip(COUNTERS) {
-            let total = read(&at);
-            counter.inner().store(total, Ordering::Relaxed);
-            for (gauge, _) in self.aliases.iter().zip(ALIASES).filter(|(_, (_, of))| of == name) {
-                gauge.set(total as i64);
-            }
+        for (counter, (_, _, read)) in self.counters.iter().zip(COUNTERS) {
+            counter.inner().store(read(&at), Ordering::Relaxed);
         }
         self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
         self.expiry_delay.set(kv.map_or(0.0, |kv| kv.expiry_delay().as_secs_f64()));
