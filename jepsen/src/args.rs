@@ -101,7 +101,7 @@ pub(crate) struct Args {
     /// The `latitude` binary to test [default: the one next to this program]
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub latitude: Option<PathBuf>,
-    /// Start all nodes with this binary of an older release; the `upgrade` fault replaces it
+    /// Start all nodes with this binary of the previous release; the `upgrade` fault replaces it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub old: Option<PathBuf>,
     /// The nodes' setting: any, same-regions or off. It decides which partitions they must mask [default: drawn from

@@ -244,13 +244,7 @@ impl Fault {
             _ if self.needs_library() && node.defects().is_none() => {
                 Some("it needs the library latitude-preload")
             }
-            Self::Upgrade if !bed.is_old() => Some("it needs an older release: --old"),
-            _ if bed.is_old()
-                && (self.needs_handover()
-                    || matches!(self, Self::FlipFilters | Self::FlipFooter)) =>
-            {
-                Some("older releases do not pass it")
-            }
+            Self::Upgrade if !bed.is_old() => Some("it needs the previous release: --old"),
             Self::Lossy if !bed.can_lose => {
                 Some("it needs network namespaces, and a kernel with the tc filter bpf")
             }

@@ -237,8 +237,7 @@ async fn inject_faults(
         made.push(fault);
         let name = fault.name();
         let mut probes = None;
-        // Older releases do not keep the promise.
-        if availability::applies_to(fault) && !bed.is_old() {
+        if availability::applies_to(fault) {
             let ranges = plan.probe_ranges.unwrap_or(plan.ranges);
             match Probes::before_fault(bed.target(), ranges, plan.served_within, started).await {
                 Ok(ready) => probes = Some(ready),

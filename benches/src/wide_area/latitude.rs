@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use latitude_client::wire::{CreateKeyspaceRequest, RegionReplicas};
-use latitude_client::{Client, Commit, Keyspace, Level, Reason, Scan, Transaction};
+use latitude_client::{Client, Commit, Keyspace, Level, Scan, Transaction};
 use latitude_testbed::{AP, Binary, Cluster, EU, Process, US};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -98,16 +98,12 @@ async fn busy_ranges(client: &Client) -> Result<Vec<(Cost, f64)>> {
     Ok(figures)
 }
 
-/// Returns no figures for a build without transactions on any keys.
 async fn commits(client: &Client) -> Result<Vec<(Cost, f64)>> {
     let mut figures = Vec::new();
     for (cost, name) in [(Cost::CommitWithin, ORDERS), (Cost::CommitAcross, SPREAD)] {
         let keyspace = client.keyspace(name);
         // The first one finds the leaders.
-        if let Err(error) = commit(&keyspace, 0).await {
-            ensure!(error.reason == Reason::NotEnabled, "a commit failed: {error}");
-            break;
-        }
+        commit(&keyspace, 0).await?;
         let mean = mean_ms(RANGES / 2, async |pair| Ok(commit(&keyspace, pair).await?)).await?;
         figures.push((cost, mean));
     }

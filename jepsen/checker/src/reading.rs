@@ -15,8 +15,6 @@ pub enum Call {
     Served,
     /// It has failed with `CONFLICT`.
     Conflict,
-    /// The cluster lacks the feature, as before the end of an upgrade.
-    NotEnabled,
     /// It has failed for another reason.
     Failed,
 }
@@ -30,15 +28,14 @@ pub struct IndexRead {
     pub rows: Vec<i64>,
 }
 
-/// Checks that no call has conflicted, and that at least a quarter were served since the cluster has had the feature.
+/// Checks that no call has conflicted, and that at least a quarter were served.
 /// On an overloaded machine, half of all requests can time out. Returns the number of those served.
 pub fn check_calls(calls: &[Call]) -> Result<usize, Problem> {
     if let Some(index) = calls.iter().position(|call| *call == Call::Conflict) {
         return violation("a reading function has conflicted", &[&format_args!("call {index}")]);
     }
-    let enabled = calls.rsplit(|call| *call == Call::NotEnabled).next().unwrap_or_default();
-    let served = enabled.iter().filter(|call| **call == Call::Served).count();
-    if 4 * served < enabled.len() {
+    let served = calls.iter().filter(|call| **call == Call::Served).count();
+    if 4 * served < calls.len() {
         return Err(Problem::Unexercised("most reading functions have failed"));
     }
     exercised(served, "no reading function was served")
@@ -60,16 +57,16 @@ pub fn check_index(reads: &[IndexRead]) -> Result<usize, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::Call::{Conflict, Failed, NotEnabled, Served};
+    use super::Call::{Conflict, Failed, Served};
     use super::*;
     use crate::problem::rule_of;
 
     #[test]
-    fn calls_never_conflict_and_a_quarter_are_served_once_they_are_enabled() {
-        assert_eq!(check_calls(&[Failed, NotEnabled, Failed, Failed, Failed, Served]), Ok(1));
+    fn calls_never_conflict_and_a_quarter_are_served() {
+        assert_eq!(check_calls(&[Failed, Failed, Failed, Served]), Ok(1));
         assert_eq!(rule_of(check_calls(&[Served, Conflict])), "a reading function has conflicted");
         assert_eq!(rule_of(check_calls(&[Served, Failed, Failed, Failed, Failed])), "unexercised");
-        assert_eq!(rule_of(check_calls(&[NotEnabled])), "unexercised");
+        assert_eq!(rule_of(check_calls(&[])), "unexercised");
     }
 
     #[test]

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_checker::history::Body;
-use latitude_checker::reading::{self, Call};
 use latitude_checker::removes::{self, Nodes};
 use latitude_checker::serializable::{self, End, Transfer, Txn};
-use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, watch};
+use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, reading, watch};
 
 use super::{Check, Finding};
 use crate::load::{OPENING_BALANCES, TRANSFERS_TOTAL, Workload};
@@ -69,14 +68,11 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             to_check("one moment", bank::check_chains(&chains)),
         ],
     };
-    // An upgrade may end so late that few functions have run, or none. Then only violations count.
-    let was_upgrading = calls.contains(&Call::NotEnabled);
     let functions =
         (!calls.is_empty()).then(|| to_check("functions", reading::check_calls(&calls)));
     let index =
         (!index_reads.is_empty()).then(|| to_check("index", reading::check_index(&index_reads)));
-    let counts = |check: &Check| !(was_upgrading && matches!(check.finding, Finding::Unknown(_)));
-    checks.extend(functions.into_iter().chain(index).filter(counts));
+    checks.extend(functions.into_iter().chain(index));
     checks
 }
 

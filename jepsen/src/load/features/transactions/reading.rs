@@ -58,13 +58,12 @@ pub(super) async fn call(actor: &mut Actor) -> Result<Call> {
     };
     let call = match error.reason {
         Reason::Conflict => Call::Conflict,
-        Reason::NotEnabled => Call::NotEnabled,
         _ => Call::Failed,
     };
     actor.end(Some(&error), &[Record::Call(call)]).map(|()| call)
 }
 
-/// Checks that the healed cluster serves the function, if it has the feature.
+/// Checks that the healed cluster serves the function.
 pub(super) async fn read_back(actor: &mut Actor, time_limit: Duration) -> Result<()> {
     let deadline = actor.now() + time_limit;
     while call(actor).await? == Call::Failed {

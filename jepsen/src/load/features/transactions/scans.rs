@@ -51,7 +51,7 @@ pub(super) async fn scan_and_insert(actor: &mut Actor, keys: &[String]) -> Resul
     actor.end(error.as_ref(), &[record])
 }
 
-/// Records the final state of a list's span. Older releases serve this plain scan too.
+/// Records the final state of a list's span.
 pub(super) async fn read_back(actor: &mut Actor, key: &str, time_limit: Duration) -> Result<()> {
     let invoked = actor.begin(Level::Strict, read(key, Value::Absent))?;
     let lists = actor.at(Level::Strict);
