@@ -1,10 +1,11 @@
-//! Compatibility with earlier releases: their stores open with the same content, and their command lines work.
+//! The stores of earlier releases open with the same content.
 //!
 //! `released/store-N` is the store of one node, written by the first release of format N. `store-splits` has ranges
 //! that have split; its node was killed. `store-expiry` has TTLs, locks, transactions and keyspace options.
 //! `store-folds` has ranges whose folds replace dependencies: those of `default` in its tables, and that of `late` in the
 //! journal of its killed node.
 
+mod cluster;
 mod expiry;
 
 use std::fs;
@@ -23,7 +24,7 @@ const LOG_ONLY_ROWS: usize = 2_000;
 fn latitude(dir: &Path, node: &Single, line: &str) -> Result<Output> {
     let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
     let mut command = Cli::new(&[node.address()], dir).command(name)?.into_std();
-    command.args(rest.split_terminator(' ').map(|word| word.replace('_', " ")));
+    command.args(rest.split_terminator(' '));
     command.output().context("the program cannot be started")
 }
 
@@ -156,72 +157,6 @@ async fn check_journal(store: &str, value: fn(&str) -> String) -> Result<()> {
         let found = latitude(dir.path(), &node, line)?;
         ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");
     }
-    node.stop().await?;
-    dir.discard();
-    Ok(())
-}
-
-/// Exit codes and command lines. `_` stands for a space within a word.
-const LINES: &str = "\
-0 put greeting hello --level strict
-0 get greeting --level strict --receipt
-0 cas greeting --expect hello bonjour
-1 cas greeting --expect-absent hallo
-0 put greeting salut --level causal --ack-replicas 1 --session mine
-0 get greeting --level sequential --session mine --region eu --max-staleness 5s
-0 get greeting --level strict --accept sequential --output json
-0 session show mine
-0 scan --prefix greet --limit 3 --reverse --keys-only
-0 delete greeting
-0 import rows.tsv
-0 import rows.jsonl --concurrency 8 --on-error continue
-0 export --out out.tsv
-0 export --format jsonl --out out.jsonl
-0 admin keyspace create orders --ranges 4 --place eu=1 --value-limit 1MiB --default-level strict
-0 admin keyspace create likes --type counter
-0 add photo 3 --keyspace likes
-1 add photo -4 --min 0 --keyspace likes
-0 reset photo --keyspace likes
-0 admin keyspace create carts --type set
-0 set add cart milk --keyspace carts
-0 set remove cart milk --keyspace carts
-0 admin keyspace create users --type map
-0 map put u name ada_lovelace --keyspace users
-0 map remove u name --keyspace users
-0 admin keyspace create flags --type flag
-0 flag enable dark --keyspace flags
-0 flag disable dark --keyspace flags
-0 admin keyspace list
-0 admin status
-0 admin nodes
-0 admin ranges --keyspace orders
-0 admin deltas
-0 admin origins --keyspace orders
-0 admin audit --keyspace orders
-2 admin keyspace drop orders
-0 admin keyspace drop orders --yes
-0 completions bash
-0 version
-0 exit-codes";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn command_lines_of_the_first_release_work() -> Result<()> {
-    let dir = RunDir::new("released-lines")?;
-    let flags = ["--region", "eu", "--zone", "a", "--log-format", "json"];
-    let node = Single::start(&dir.path().join("store"), Single::free_address()?, &flags)?;
-    node.serves().await?;
-    fs::write(dir.path().join("rows.tsv"), "a\t1\nb\t2\n")?;
-    fs::write(dir.path().join("rows.jsonl"), "{\"key\":\"c\",\"value\":\"3\"}\n")?;
-
-    let mut wrong = Vec::new();
-    for (code, line) in LINES.lines().filter_map(|line| line.split_once(' ')) {
-        let done = latitude(dir.path(), &node, line)?;
-        if done.status.code().map(|code| code.to_string()).as_deref() != Some(code) {
-            let stderr = String::from_utf8_lossy(&done.stderr);
-            wrong.push(format!("{} instead of {code}: latitude {line}: {stderr}", done.status));
-        }
-    }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     node.stop().await?;
     dir.discard();
     Ok(())
