@@ -1,6 +1,8 @@
 //! Incorrect clocks. A node whose wall clock jumps continues by its monotonic clock. A node whose clocks are
 //! both wrong accepts no writes, and none of its timestamps wins over the writes of other nodes.
 
+mod lagging_ids;
+
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
