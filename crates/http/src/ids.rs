@@ -5,14 +5,18 @@
 //!   SECONDS-RANDOM      its time less a minute    strict, sequential
 //!   a UUIDv7            its time less a minute    strict, sequential
 //!   id-BIRTH-RANDOM     a node's clock            all
+//!   id2-BIRTH-RANDOM    a node's clock            all, from feature level 10 on
 //! ```
 //!
 //! A range forgets an id ten minutes after its birth, and refuses it from then on. So a key must contain a time.
 //! The birth of a local write is also its version: with the time of a slow clock, the write would lose to older ones.
 //!
-//! The user and the key give the client id, and a write's place in the request gives its sequence. The sequences
-//! begin at a *tag*, which is a hash of all writes of the request. A replica that knows one tag of a
-//! client id refuses all others. So a retry has either the ids of the first attempt, or no effect where that had any.
+//! The user and the key give the client id, and a write's place in the request gives its sequence. The sequences begin at
+//! a *tag*, which is a hash of all writes of the request. A replica that knows one tag of a client id refuses all others.
+//! So a retry has either the ids of the first attempt, or no effect where that had any.
+//!
+//! An origin may not know the first attempt of a local write yet, so it cannot refuse a resent part of a batch. With an
+//! `id2` key, the writes to each row therefore count as a request of their own, and a part gets its first ids.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +25,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Error, OPERATION_ID_LIFETIME, OperationId, Reason, Result, Timestamp};
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -32,12 +37,18 @@ const CLOCK_LEAD_MS: u64 = 60_000;
 const RANDOM_LEN_MIN: usize = 16;
 const LIFETIME_MS: u64 = OPERATION_ID_LIFETIME.as_millis() as u64;
 
-/// The response with a new key. `joined` is the reply to a `Join` of the client's session.
-pub fn issue_key(joined: &v1::Reply, random: u128) -> Response {
+/// The prefixes of the keys that a node issues: for ids by request, and for ids by row.
+const BY_REQUEST: &str = "id-";
+const BY_ROW: &str = "id2-";
+
+/// The response with a new key. `joined` is the reply to a `Join` of the client's session. Set `has_ids_by_row` only if
+/// every node can derive such ids.
+pub fn issue_key(joined: &v1::Reply, random: u128, has_ids_by_row: bool) -> Response {
     if let Some(v1::reply::Result::Error(error)) = &joined.result {
         return response::failed(error);
     }
-    let key = format!("id-{}-{random:032x}", joined.clock);
+    let prefix = if has_ids_by_row { BY_ROW } else { BY_REQUEST };
+    let key = format!("{prefix}{}-{random:032x}", joined.clock);
     response::with_json(StatusCode::OK, &json!({ "id": key }))
 }
 
@@ -46,42 +57,77 @@ pub fn issue_key(joined: &v1::Reply, random: u128) -> Response {
 /// HAZARD: a retry may reach a node of another release, so every release must derive the same ids.
 pub(crate) fn assign(commands: &mut [v1::Command], header: &str, user: &str) -> Result<()> {
     let key = header.trim_matches('"');
-    let issued = key.strip_prefix("id-").and_then(leading_number).map(Timestamp);
+    let by_row = key.strip_prefix(BY_ROW);
+    let issued = by_row.or(key.strip_prefix(BY_REQUEST)).and_then(leading_number).map(Timestamp);
     let chosen = || Some(Timestamp::from_unix_ms(unix_ms(key)?.saturating_sub(CLOCK_LEAD_MS)));
-    let writes: Vec<_> = commands.iter_mut().filter(|command| is_write(command)).collect();
-    let Some(first) = writes.first() else { return Ok(()) };
+    let mut requests: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for write in commands.iter_mut().filter(|command| is_write(command)) {
+        requests.entry(by_row.and_then(|_| local_row(write))).or_default().push(write);
+    }
+    if requests.is_empty() {
+        return Ok(());
+    }
     let birth = issued.or_else(chosen).ok_or_else(|| {
         invalid(
             "`Idempotency-Key` must contain its time: use UNIX_SECONDS-RANDOM with at least 16 \
              random characters, a UUIDv7, or the result of POST /v1/ids",
         )
     })?;
-    let client = Bytes::copy_from_slice(&Sha256::digest(format!("{user}\0{key}"))[..16]);
-    // The fingerprint of a single log write already covers its whole request.
-    let is_commit = matches!(first.operation, Some(v1::command::Operation::Commit(_)));
-    let is_one_log_write = writes.len() == 1 && (issued.is_none() || is_commit);
-    let tag = if is_one_log_write { 0 } else { tag(&writes) };
-    for (command, sequence) in writes.into_iter().zip(tag + 1..) {
-        if issued.is_none() && is_local(command) {
-            return Err(invalid(
-                "a causal or eventual write needs an `Idempotency-Key` from POST /v1/ids",
-            ));
+    for (row, mut writes) in requests {
+        let hash =
+            Sha256::new_with_prefix(format!("{user}\0{key}")).chain_update(row.unwrap_or_default());
+        let client = Bytes::copy_from_slice(&hash.finalize()[..16]);
+        // The fingerprint of a single log write already covers its whole request.
+        let is_commit = matches!(writes[0].operation, Some(Operation::Commit(_)));
+        let is_one_log_write = writes.len() == 1 && (issued.is_none() || is_commit);
+        let tag = if is_one_log_write { 0 } else { tag(&writes) };
+        for (command, sequence) in writes.iter_mut().zip(tag + 1..) {
+            if issued.is_none() {
+                require_log(command)?;
+            }
+            let client = client.clone();
+            command.id =
+                Some(v1::OperationId { birth: birth.0, client, sequence, answered_below: 1 });
         }
-        if issued.is_none() && command.level() == v1::Level::Unspecified {
-            // The keyspace's default could be a local level.
-            command.set_level(v1::Level::Strict);
-        }
-        let client = client.clone();
-        command.id = Some(v1::OperationId { birth: birth.0, client, sequence, answered_below: 1 });
     }
     Ok(())
+}
+
+/// Names the row of a write that may be local. The request alone must decide that, so that all nodes agree: a write
+/// without a level counts, although its keyspace's default may be strict.
+fn local_row(write: &v1::Command) -> Option<Vec<u8>> {
+    let operation = write.operation.as_ref()?;
+    let is_transaction = matches!(operation, Operation::Commit(_) | Operation::Transact(_));
+    if is_transaction || matches!(write.level(), v1::Level::Strict | v1::Level::Sequential) {
+        return None;
+    }
+    let keyspace = format!("\0{}\0", keyspace_of(write));
+    Some([keyspace.as_bytes(), &operation.first_key()?[..]].concat())
+}
+
+/// Keeps a write with a key of the client's own in the log.
+fn require_log(write: &mut v1::Command) -> Result<()> {
+    if is_local(write) {
+        return Err(invalid(
+            "a causal or eventual write needs an `Idempotency-Key` from POST /v1/ids",
+        ));
+    }
+    if write.level() == v1::Level::Unspecified {
+        // The keyspace's default could be a local level.
+        write.set_level(v1::Level::Strict);
+    }
+    Ok(())
+}
+
+fn keyspace_of(write: &v1::Command) -> &str {
+    if write.keyspace.is_empty() { "default" } else { &write.keyspace }
 }
 
 /// Hashes the fields that a retry must repeat.
 fn tag(writes: &[&mut v1::Command]) -> u64 {
     let mut hash = Sha256::new();
     for write in writes {
-        let keyspace = if write.keyspace.is_empty() { "default" } else { &write.keyspace };
+        let keyspace = keyspace_of(write);
         let mut bytes = format!("{keyspace}\0{}\0", write.ttl_ms.unwrap_or(0)).into_bytes();
         if let Some(operation) = &write.operation {
             operation.encode(&mut bytes);

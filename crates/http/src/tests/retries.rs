@@ -11,11 +11,17 @@ use serde_json::json;
 use super::{KEY, POST, head};
 use crate::Call;
 
+const ISSUED: &str = "id2-7-0123456789abcdef";
+
 /// The ids for a batch that adds 1 to each of these counters.
 fn ids(counters: &[usize], key: &str) -> Vec<OperationId> {
+    ids_at("batch", counters, key)
+}
+
+fn ids_at(path: &str, counters: &[usize], key: &str) -> Vec<OperationId> {
     let adds: Vec<_> =
         counters.iter().map(|counter| json!({ "key": counter.to_string(), "add": 1 })).collect();
-    let head = head(&format!("{}\nidempotency-key: {key}", POST.replace("kv/a/k", "batch")));
+    let head = head(&format!("{}\nidempotency-key: {key}", POST.replace("kv/a/k", path)));
     let call = Call::parse(&head, json!({ "operations": adds }).to_string().into(), "");
     let Ok(Call::Commands(commands, _)) = call else { panic!("{call:?}") };
     let convert = |id: v1::OperationId| OperationId {
@@ -89,6 +95,44 @@ proptest! {
             }
         }
     }
+}
+
+proptest! {
+    /// Each attempt reaches an origin that knows no other, so none is refused. The fold counts each id once.
+    #[test]
+    fn resent_rows_of_a_local_batch_count_once_in_any_order(
+        batch in prop::collection::vec(0..4_usize, 1..8),
+        attempts in prop::collection::vec((any::<[bool; 4]>(), any::<bool>()), 1..6),
+        path in prop::sample::select(&["batch", "batch?level=causal", "batch?level=eventual"]),
+    ) {
+        let written = |request: &[usize]| ids_at(path, request, ISSUED).into_iter().zip(request.to_vec());
+        let first: BTreeSet<_> = written(&batch).collect();
+        prop_assert_eq!(first.len(), batch.len(), "two equal adds count twice");
+        for (is_resent, is_reversed) in attempts {
+            let mut part: Vec<_> = batch.iter().copied().filter(|row| is_resent[*row]).collect();
+            if is_reversed {
+                part.reverse();
+            }
+            prop_assert!(part.is_empty() || written(&part).all(|write| first.contains(&write)));
+        }
+    }
+}
+
+#[test]
+fn other_writes_to_a_row_are_rivals_and_log_writes_keep_one_client() {
+    let [once, twice] = [&[0][..], &[0, 0]].map(|rows| ids_at("batch?level=causal", rows, ISSUED));
+    assert!(once[0].rivals().any(|rivals| rivals.contains(&twice[0])));
+    for (path, key) in
+        [("batch?level=strict", ISSUED), ("batch?level=causal", "id-7-0123456789abcdef")]
+    {
+        let ids = ids_at(path, &[0, 1], key);
+        assert_eq!((ids[0].client, ids[0].sequence + 1), (ids[1].client, ids[1].sequence));
+    }
+    // Every later release must derive this id too.
+    assert_eq!(
+        format!("{}:{:x}", once[0].client, once[0].sequence),
+        "018d58127e8f95174c9260a13c554177:7a6767ba2d8bd801"
+    );
 }
 
 /// A retry may reach a node of another release, so every release must derive these sequences.

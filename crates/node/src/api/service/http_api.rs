@@ -16,6 +16,7 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use latitude_directory::RELEASE_0_7_LEVEL;
 use latitude_http::{Call, Chunks, Format, OPENAPI_PATH, ROOT, RecentKeys, Refusal};
 use latitude_range::ValueType;
 use latitude_rpc::pb::v1;
@@ -200,7 +201,8 @@ impl HttpApi {
             return Err(Error::new(Reason::ClockUnsynced, message));
         }
         let (joined, _) = execute(gateway, principal, join, connection.unsent().hold(0)).await;
-        Ok(latitude_http::issue_key(&joined, host.random.lock().random()))
+        let has_ids_by_row = cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL;
+        Ok(latitude_http::issue_key(&joined, host.random.lock().random(), has_ids_by_row))
     }
 }
 
