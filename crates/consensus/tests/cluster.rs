@@ -463,19 +463,19 @@ async fn a_spare_follower_lets_the_one_with_the_longer_log_succeed_a_lost_leader
 }
 
 #[tokio::test(start_paused = true)]
-async fn log_writes_count_as_folds_only_after_a_restart() {
+async fn a_log_write_bounds_only_its_own_key_until_a_restart() {
     let (mut cluster, token) = Cluster::led().await;
-    let before = cluster.group(2).summary().expect("it runs").folded_up_to;
     let (last, _) = put_many(&cluster, token, 2).await;
     cluster.applied_everywhere(last).await;
-    let summary = cluster.group(2).summary().expect("it runs");
-    assert!(summary.folded_up_to == before && before < summary.meta.last_commit_ts.time);
+    let unwritten = latitude_types::Key::new(b"never written").unwrap();
+    let is_older_than_last_entry = |cluster: &Cluster| {
+        let base = cluster.group(2).summary().expect("it runs");
+        base.versions.is_older(&base.meta, &unwritten, base.meta.last_commit_ts.time)
+    };
+    assert!(is_older_than_last_entry(&cluster));
 
-    // The base does not record how far removed origins were folded.
+    // The store does not record the bounds.
     cluster.shut_down(2).await;
     cluster.start(2).await.expect("its store is intact");
-    let summary = cluster.group(2).summary().expect("it runs");
-    assert!(
-        summary.folded_up_to == summary.meta.last_commit_ts.time && before < summary.folded_up_to
-    );
+    assert!(!is_older_than_last_entry(&cluster));
 }

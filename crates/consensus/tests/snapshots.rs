@@ -263,7 +263,7 @@ async fn a_register_is_read_as_it_is_stored_before_during_and_after_an_installat
     cluster.wait("it has caught up", caught_up).await;
     assert!(cluster.group(3).summary().is_some(), "reads need no snapshot");
     cluster.group(3).stop().await;
-    assert_eq!(cluster.group(3).summary(), None, "its rows may be deleted now");
+    assert!(cluster.group(3).summary().is_none(), "its rows may be deleted now");
 }
 
 /// A snapshot of [`behind`] takes ten seconds, in about 50 chunks.

@@ -26,6 +26,9 @@ use crate::meta::Origin;
 /// The most unindexed deltas of an origin. This bounds the work of a first read.
 const UNINDEXED_MAX: usize = 4096;
 
+/// The most unindexed deltas of an origin that a write searches for its key. An older write completes the index.
+const SEARCHED_MAX: usize = 256;
+
 /// For each origin the number of deltas, and their highest origin timestamp.
 pub type Unfolded = BTreeMap<NodeId, (usize, Timestamp)>;
 
@@ -233,6 +236,22 @@ impl Overlay {
     /// Whether a write is new here, and an unfolded write of another request has its client id.
     pub fn has_rival(&self, id: &OperationId) -> bool {
         id.rivals().any(|ids| self.by_id.range(ids).next().is_some()) && self.of_id(id).is_none()
+    }
+
+    /// Whether a delta of this key was born at `birth` or later.
+    pub fn has_write_since(&mut self, key: &Key, birth: Timestamp) -> bool {
+        // An origin timestamp is above the birth, so only the newest deltas can match.
+        let newest = |held: &Held| held.indexed.max(held.count_up_to(birth))..held.deltas.len();
+        if self.by_origin.values().any(|held| newest(held).len() > SEARCHED_MAX) {
+            self.index();
+        }
+        let unindexed = self.by_origin.values().flat_map(|held| held.deltas.range(newest(held)));
+        let indexed = self.by_key.0.get(key).into_iter().flat_map(|of_key| {
+            let after = |origin: &NodeId| (*origin, birth)..=(*origin, Timestamp::MAX);
+            self.by_origin.keys().flat_map(move |origin| of_key.range(after(origin)))
+        });
+        let mut deltas = unindexed.chain(indexed.map(|(_, delta)| delta));
+        deltas.any(|delta| delta.id.birth >= birth && delta.key == *key)
     }
 
     /// The origin timestamp of the first delta of an origin.

@@ -75,7 +75,7 @@ impl ValueRow {
     }
 
     /// The time of the last touch of a register's version.
-    pub(crate) fn touched(&self) -> Option<WriteTime> {
+    pub fn touched(&self) -> Option<WriteTime> {
         extension::touched(&self.extensions)
     }
 

@@ -1,4 +1,5 @@
-//! Upper bounds on the versions of registers, so that a fold that wins need not read its row.
+//! Upper bounds on the versions of registers, so that a local write that wins need not read its row: not at its
+//! origin, and not in its fold.
 //!
 //! ```text
 //!   a row from before the base was loaded   version ≤ its commit timestamp ≤ loaded_at
@@ -12,7 +13,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use latitude_types::Timestamp;
+use latitude_storage::key;
+use latitude_types::{Key, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::meta::RangeMeta;
@@ -23,7 +25,8 @@ const SLOTS: usize = 1 << 18;
 
 /// For each slot, the highest version of a register whose key hashes to it. All replicas of a node share one table.
 ///
-/// The task of one replica raises and reads the bound of a key, so the slots need no memory ordering.
+/// One replica's task raises the bound of a key before it publishes the row or replies. So the slots need no memory
+/// ordering of their own.
 pub struct VersionTable(Box<[AtomicU64]>);
 
 impl Default for VersionTable {
@@ -46,6 +49,7 @@ impl VersionTable {
 ///
 /// HAZARD: every write to the replica's base must go through a [`Staged`](crate::Staged) that has these bounds. After any
 /// other change, such as a snapshot, the replica needs new bounds.
+#[derive(Clone)]
 pub struct VersionBounds {
     table: Arc<VersionTable>,
     loaded_at: Timestamp,
@@ -62,6 +66,12 @@ impl VersionBounds {
         // A real assertion would stop every replica, and again at each restart.
         debug_assert!(row.version.time <= row.commit_ts.time, "`loaded_at` would miss {row:?}");
         self.table.slot(row_key).fetch_max(row.version.time.0, Ordering::Relaxed);
+    }
+
+    /// Whether a register in the base with this metadata is certain to be older than a birth.
+    pub fn is_older(&self, meta: &RangeMeta, key: &Key, birth: Timestamp) -> bool {
+        birth > meta.last_commit_ts.max(meta.floor).time
+            || self.is_beaten_by(&key::base::value_key(meta.keyspace, key), birth)
     }
 
     /// Whether a local write with this birth is certain to beat the register in this row.

@@ -16,6 +16,7 @@ mod laggards;
 mod late_copies;
 mod late_removes;
 mod latency;
+mod later_writes;
 mod limits;
 mod many_ranges;
 mod new_origins;

@@ -29,13 +29,53 @@ async fn another_node_refuses_a_changed_batch_and_confirms_the_whole_one() -> Re
             Ok(())
         };
         eventually("the batch is complete", async || complete_at(&first).await).await?;
-        for changed in [&whole[1..], &whole[2..], &["balance", "balance", "orders"].map(add)] {
+        // A local write is a retry if the request has the same writes to its row.
+        let of_whole_rows = if level == "causal" { 200 } else { 422 };
+        let reordered = ["balance", "balance", "orders"].map(add);
+        for (changed, status) in
+            [(&whole[1..], of_whole_rows), (&whole[2..], 422), (&reordered[..], of_whole_rows)]
+        {
             let statuses = second.batch(level, changed, &key).await?;
-            ensure!(statuses == vec![422; changed.len()], "{changed:?}: {statuses:?}");
+            ensure!(statuses == vec![status; changed.len()], "{changed:?}: {statuses:?}");
         }
         complete_at(&second).await?;
     }
     fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_from_before_the_last_write_of_its_session_is_refused_in_that_row() -> Result<()> {
+    let dir = RunDir::new("http-early")?;
+    let (node, api) = single(&dir, &[]).await?;
+    for level in ["causal", "eventual"] {
+        for (keyspace, first, second, status) in [
+            ("default", r#"{"put":"old"}"#, r#"{"put":"new"}"#, 422),
+            ("default", r#"{"put":"old"}"#, r#"{"delete":true}"#, 422),
+            ("set", r#"{"delete":true}"#, r#"{"insert":["milk"]}"#, 422),
+            ("counter", r#"{"add":1}"#, r#"{"add":2}"#, 200),
+        ] {
+            let write = async |status, row: &str, body: &str, key: &str, session: &str| {
+                let line = format!("POST /kv/{keyspace}/{level}-{row}?level={level} {body}");
+                let headers = [("idempotency-key", key), ("latitude-session", session)];
+                api.expect(status, &line, &headers[..2 - usize::from(session.is_empty())]).await
+            };
+            let early = [api.new_key().await?, api.new_key().await?];
+            // The clock counts milliseconds.
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            let key = api.new_key().await?;
+            let reply = write(200, "k", first, &key, "").await?;
+            let session = reply.header("latitude-session");
+            let refused = write(status, "k", second, &early[0], session).await?;
+            ensure!(status == 200 || refused.json()["reason"] == "ID_BEHIND", "{refused:?}");
+            write(200, &early[1], second, &early[1], session).await?;
+            // A retry is older than the session too.
+            write(200, "k", first, &key, session).await?;
+            write(200, "k", second, &api.new_key().await?, session).await?;
+        }
+    }
+    node.stop().await?;
+    dir.discard();
     Ok(())
 }
 
@@ -74,7 +114,7 @@ async fn a_local_write_with_a_used_key_is_refused_before_and_after_the_fold() ->
         }
     }
 
-    // An id without a tag, as from gRPC or at feature level 6.
+    // An id without a tag, as from gRPC.
     let mut client = Raw::to(node.address())?.client();
     let birth = client.hello(wire::HelloRequest::default()).await?.into_inner().clock;
     let id =

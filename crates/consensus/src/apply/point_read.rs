@@ -11,18 +11,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_range::{ApplyError, Decoder, Garbage, Locks, RangeMeta, Reader, ValueType};
+use latitude_range::{
+    ApplyError, Decoder, Garbage, Locks, RangeMeta, Reader, ValueType, VersionBounds,
+};
 use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, Tier, View, key};
-use latitude_types::{Key, RangeId, Timestamp};
+use latitude_types::{Key, RangeId};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The facts about a replica's base that are available without a read of the store.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone)]
 pub struct Summary {
     /// The range's metadata.
     pub meta: Arc<RangeMeta>,
-    /// An upper bound on the origin timestamps of all folded deltas, including those of removed origins.
-    pub folded_up_to: Timestamp,
+    /// Upper bounds on the versions of its registers.
+    pub versions: VersionBounds,
     /// The garbage that the base may have.
     pub garbage: Garbage,
     /// The records of transactions, and their locks.
@@ -196,8 +198,8 @@ mod tests {
         let (published, key) = (Published::default(), Key::new(b"k").unwrap());
         let meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
         let summary = |meta| Summary {
+            versions: VersionBounds::new(&Arc::default(), &meta),
             meta: Arc::new(meta),
-            folded_up_to: Timestamp::ZERO,
             garbage: Garbage::default(),
             locks: Arc::default(),
         };

@@ -128,6 +128,8 @@ pub(crate) struct Request {
     pub(crate) level_asked: Level,
     /// `None` for a read, or if the client sent no id.
     pub(crate) id: Option<WriteId>,
+    /// Whether no other attempt with that id can take effect, so that the client can replace it.
+    pub(crate) id_replaceable: bool,
     /// The hash of a log write that arrived with an id.
     pub(crate) fingerprint: Option<u64>,
     pub(crate) deadline: Instant,
@@ -310,6 +312,7 @@ impl Request {
             plan,
             level_asked: level.unwrap_or(plan.level),
             id,
+            id_replaceable: command.id_replaceable && id.is_some(),
             fingerprint,
             deadline: now + timeout,
             receipt,

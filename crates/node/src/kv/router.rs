@@ -39,7 +39,7 @@ use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
-use crate::kv::{at_moment, condition_folds, get_many, lookup, quorum};
+use crate::kv::{at_moment, condition_folds, get_many, lookup, overflow, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -87,7 +87,8 @@ impl Kv {
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
         let result = route_with_fallback(self, command, request, keyspace, started)
             .instrument(span.clone())
-            .await;
+            .await
+            .and_then(|reply| overflow::check_read(&request.operation, &reply).map(|()| reply));
         if let Err(error) = &result {
             span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
         }
@@ -214,7 +215,7 @@ async fn route(
                 .map(Answer::into_reply)
         }
         Reason::DiskFull if has_room_elsewhere(kv, &here, request) => {
-            // After `DISK_FULL`, clients of earlier releases retry at the same node.
+            // This reason sends the client to another replica.
             let message = format!("{}: try another replica", kv.host.disk_problem());
             Err(Error::new(Reason::NotOrigin, message))
         }
@@ -270,10 +271,7 @@ fn has_room_elsewhere(kv: &Kv, here: &Replica, request: &Request) -> bool {
     !request.plan.level.writes_through_log() && here.group.origins().borrow().iter().any(has_room)
 }
 
-/// Tries replicas until one serves the request. A relayed request is forwarded only once, because its client retries.
-///
-/// A write has the same id on every node, so it takes effect at most once. After an attempt with an unknown
-/// outcome, only a later success makes the outcome known.
+/// Serves a request on any replica. For a write without an id, this node acts as the client.
 async fn route_anywhere(
     kv: &Kv,
     command: &v1::Command,
@@ -281,40 +279,76 @@ async fn route_anywhere(
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
-    let (mut command, mut request) = (Cow::Borrowed(command), Cow::Borrowed(request));
+    let mut command = Cow::Borrowed(command);
     if let Some(session) = request.session.as_ref().filter(|_| request.session_is_implicit) {
         // Forwarded commands need the implicit session too.
         command.to_mut().token = session.encode().into();
     }
-    // Held until no attempt can be in flight.
-    let own_id = match request.operation.is_write() && request.id.is_none() {
-        true => {
-            let until = give_up_at(&kv.cluster, request.deadline, started);
-            Some(with_deadline(until, own_id(kv, &request)).await?)
+    let mut request = Cow::Borrowed(request);
+    let needs_id = request.operation.is_write() && request.id.is_none();
+    // This node's clock may be behind a write that another replica has. The refusal advances the clock.
+    let mut is_replaceable = needs_id && request.plan.route == Route::LocalWrite;
+    loop {
+        // Held until no attempt can be in flight.
+        let _own_id = match needs_id {
+            true => {
+                let until = give_up_at(&kv.cluster, request.deadline, started);
+                let own = with_deadline(until, own_id(kv, &request)).await?;
+                command.to_mut().id = Some(id_to_wire(&own.id));
+                command.to_mut().id_replaceable = is_replaceable;
+                request.to_mut().id = Some(own.id);
+                Some(own)
+            }
+            false => None,
+        };
+        match try_replicas(kv, &mut command, &request, keyspace, started).await {
+            Err(error)
+                if is_replaceable
+                    && error.reason == Reason::IdBehind
+                    && !error.may_have_applied() =>
+            {
+                is_replaceable = false;
+            }
+            result => return result.map(|reply| with_retry_safety(reply, !needs_id)),
         }
-        false => None,
-    };
-    if let Some(own) = &own_id {
-        command.to_mut().id = Some(id_to_wire(&own.id));
-        request.to_mut().id = Some(own.id);
     }
-    let mut search = Search::new(&kv.cluster, &request, started);
+}
+
+/// Tries replicas until one serves the request. A relayed request is forwarded only once, because its client retries.
+///
+/// A write has the same id on every node, so it takes effect at most once. After an attempt with an unknown
+/// outcome, only a later success makes the outcome known.
+async fn try_replicas(
+    kv: &Kv,
+    command: &mut Cow<'_, v1::Command>,
+    request: &Request,
+    keyspace: &KeyspaceRecord,
+    started: Instant,
+) -> Result<v1::Reply, Error> {
+    let mut search = Search::new(&kv.cluster, request, started);
+    let mut retry = None;
     let mut attempts = Attempts::new(&kv.cluster, request.deadline);
     let mut began = started;
     loop {
+        if command.id_replaceable && search.may_have_applied() {
+            // An attempt may have taken effect, so the id must stay.
+            command.to_mut().id_replaceable = false;
+            retry = Some(Box::new(Request { id_replaceable: false, ..request.clone() }));
+        }
+        let request = retry.as_deref().unwrap_or(request);
         let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())
             .map_err(|error| search.final_error(error))?;
-        local_replica::check_route(&record, &request).map_err(|error| search.final_error(error))?;
-        let here = local_replica::replica(kv, &record, &request);
+        local_replica::check_route(&record, request).map_err(|error| search.final_error(error))?;
+        let here = local_replica::replica(kv, &record, request);
         let next = search.next(&record, here.as_ref());
         let is_here = matches!(next, Next::Here);
         let attempt = match (next, &here) {
             (Next::Here, Some(handle)) => tokio::select! {
                 biased;
                 reply = attempts.late_success() => Some(Ok(reply)),
-                served = serve(kv, handle, &request, began) => Some(served.map(Answer::into_reply)),
+                served = serve(kv, handle, request, began) => Some(served.map(Answer::into_reply)),
             },
-            (Next::Here, None) => Some(Err(not_here(kv, &record, &request))),
+            (Next::Here, None) => Some(Err(not_here(kv, &record, request))),
             (Next::Forward(node), _) => {
                 if search.may_have_applied() {
                     // Pin the keyspace: in a recreated keyspace of the same name, the retry would be a second
@@ -322,11 +356,11 @@ async fn route_anywhere(
                     command.to_mut().keyspace_id = keyspace.id.0;
                 }
                 let here = here.as_ref();
-                let serving = here.map(|handle| Serving { kv, handle, request: &request, started });
+                let serving = here.map(|handle| Serving { kv, handle, request, started });
                 let early_reply = OptionFuture::from(serving.and_then(Serving::early_reply));
                 tokio::select! {
                     biased;
-                    step = attempts.forward(node, &command, &mut search, &record, here) => step,
+                    step = attempts.forward(node, command, &mut search, &record, here) => step,
                     Some(Some(reply)) = early_reply => Some(Ok(reply)),
                 }
             }
@@ -342,7 +376,7 @@ async fn route_anywhere(
                     // The other node returned a token for the implicit session, which the client never had.
                     reply.token.clear();
                 }
-                return Ok(with_retry_safety(reply, own_id.is_none()));
+                return Ok(reply);
             }
             Some(Err(error))
                 if !request.no_forward || is_here && error.reason == Reason::NotLeader =>

@@ -4,8 +4,8 @@ use latitude_probe::InjectedBug;
 use latitude_range::{Origin, VisibleDeltas};
 use latitude_streams::MissingDependency;
 use latitude_types::{
-    Dependencies, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId, RoutingKey,
-    Timestamp,
+    Dependencies, Key, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
+    RoutingKey, Timestamp,
 };
 
 use super::ownership::Owner;
@@ -75,6 +75,12 @@ impl Streams {
     /// Whether the range's overlay has an unfolded copy of the write.
     pub(crate) fn holds(&self, range: RangeId, id: &OperationId) -> bool {
         self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
+    }
+
+    /// Whether the range's overlay has a write to this key that was born at `birth` or later.
+    pub(crate) fn holds_write_since(&self, range: RangeId, key: &Key, birth: Timestamp) -> bool {
+        let mut state = self.state();
+        state.overlays.get_mut(&range).is_some_and(|overlay| overlay.has_write_since(key, birth))
     }
 
     /// Whether the range's overlay has a write of another request with the client id of a new write.

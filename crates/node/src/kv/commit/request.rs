@@ -254,6 +254,7 @@ impl Request {
             deadline: now + call.timeout.min(TIMEOUT_MAX),
             receipt: v1::ReceiptDetail::None,
             routed_by: None,
+            id_replaceable: false,
             no_forward: true,
             relay: false,
             region: header.region.clone(),

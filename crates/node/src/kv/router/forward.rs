@@ -13,7 +13,7 @@ use latitude_directory::RangeRecord;
 use latitude_probe::Mark;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Kind, NodeId, Reason};
+use latitude_types::{Error, Kind, NodeId, Reason, Timestamp};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
@@ -70,7 +70,7 @@ impl<'a> Attempts<'a> {
                 reply = self.late_success() => return Some(Ok(reply)),
                 answer = timeout_at(deadline.min(check_at), &mut attempt) => {
                     if let Ok(answer) = answer {
-                        return Some(decode(cluster, target, answer));
+                        return Some(on_answer(cluster, target, answer).await);
                     }
                 }
             }
@@ -107,6 +107,8 @@ impl<'a> Attempts<'a> {
                 let node = self.open.remove(index).node();
                 match decode(self.cluster, node, answer) {
                     Ok(reply) => return Poll::Ready(reply),
+                    // Later attempts have used the id, so the client cannot replace it.
+                    Err(error) if error.reason == Reason::IdBehind => {}
                     Err(error) => self.failed.push((node, error)),
                 }
             }
@@ -136,6 +138,27 @@ impl<'a> Attempts<'a> {
         }
         bytes.into()
     }
+}
+
+/// Decodes the answer that a step has waited for. After `ID_BEHIND`, the next id gets its birth from this node's clock,
+/// which must then be above the write that the replica has.
+async fn on_answer(
+    cluster: &Cluster,
+    target: NodeId,
+    answer: Result<Bytes, Error>,
+) -> Result<v1::Reply, Error> {
+    let result = decode(cluster, target, answer.clone());
+    if result.as_ref().is_err_and(|error| error.reason == Reason::IdBehind)
+        && let Ok(refusal) = v1::Reply::decode(answer?)
+    {
+        let merged = Box::pin(cluster.host.clock.admit(Timestamp(refusal.clock))).await;
+        merged.map_err(|_| {
+            let message =
+                format!("the clock of {target} is too far ahead of this node's: try another node");
+            Error::new(Reason::ClockUnsynced, message)
+        })?;
+    }
+    result
 }
 
 /// Decodes the answer to an attempt, and turns an error reply into an error.

@@ -1,6 +1,8 @@
 //! Causal and eventual writes. This node accepts them as an origin of the range, and syncs them to its disk
 //! before it replies. They are folded into the log later.
 
+pub(super) mod order;
+
 use std::time::Duration;
 
 use latitude_consensus::Summary;
@@ -14,9 +16,11 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
+use self::order::Check;
 use super::{Accepted, result_of};
 use crate::host::clock::with_deadline;
 use crate::kv::disk::Pass;
+use crate::kv::overflow;
 use crate::kv::read::view::{Target, Unit, View};
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
@@ -45,12 +49,11 @@ struct Found {
 
 impl Found {
     /// Skips the read where possible. A register write removes no ids and always fits. If its birth is above
-    /// all folded origin timestamps, no copy of it is folded, because a write's origin timestamp is above its
-    /// birth.
+    /// the version in the base, it beats that row, which is then no copy of it.
     fn without_reading(base: &Summary, key: &Key, birth: Timestamp) -> Option<Self> {
-        let Summary { meta, folded_up_to, .. } = base;
+        let Summary { meta, versions, .. } = base;
         let is_new = meta.value_type == ValueType::Register
-            && birth > *folded_up_to
+            && versions.is_older(meta, key, birth)
             && meta.span.contains(key.as_bytes());
         is_new.then(|| Self {
             epoch: meta.epoch,
@@ -84,8 +87,10 @@ impl Serving<'_> {
             // The write's dependencies must be here first, or local reads of the write would block (pitfall
             // B12).
             self.wait_for_deps().await?;
-        } else if self.removes_local_state(op, !context.is_empty()) {
-            // An eventual write has no dependencies, but it must remove its session's earlier writes
+        } else if self.removes_local_state(op, !context.is_empty())
+            || Check::of(request) == Check::Row
+        {
+            // An eventual write has no dependencies, but it must remove or follow its session's earlier writes
             // (docs/spec.md, session rule 4).
             self.wait_for_own_writes().await?;
         }
@@ -225,6 +230,8 @@ impl Serving<'_> {
         // Only a full receipt reports whether another write wins.
         if !self.wants_full_receipt()
             && id.tag().is_none()
+            // The overlay comes first: a delta that leaves it is in the base by then.
+            && !self.may_meet_unfolded_rival(key, op, id)
             && let Some(base) = self.handle.group.summary()
             && let Some(found) = Found::without_reading(&base, key, id.birth)
         {
@@ -240,6 +247,15 @@ impl Serving<'_> {
             Some(time) if Box::pin(self.wait_for_copies(time)).await? => read().await,
             _ => Ok(found),
         }
+    }
+
+    /// Whether the write may be refused because of a write that the bounds of the base do not cover.
+    fn may_meet_unfolded_rival(&self, key: &Key, op: &Op, id: &OperationId) -> bool {
+        self.request.id_replaceable
+            && self.handle.record.value_type == ValueType::Register
+            // The bounds omit touches.
+            && (matches!(op, Op::Touch(_))
+                || self.kv.streams.holds_write_since(self.handle.id(), key, id.birth))
     }
 
     fn read_state(
@@ -297,14 +313,17 @@ impl Serving<'_> {
             ValueType::Register => seen.as_ref().map(|row| row.version),
             _ => None,
         };
-        let seen = seen.map(ValueRow::into_state).unwrap_or_default();
         let is_known = in_base || in_overlay;
+        // A retry of an accepted write must succeed like the original.
+        let check = if is_known { Check::Nothing } else { Check::of(request) };
+        seen.as_ref().map_or(Ok(()), |row| check.against_row(id, op, value_type, row))?;
+        let seen = seen.map(ValueRow::into_state).unwrap_or_default();
         // A fold may hide the known copy from the streams, which then store this list too.
         let no_copy_up_to = if is_known { Timestamp::ZERO } else { held_up_to };
         let listing = Listing::new(&seen, id, op, context, &repeated, no_copy_up_to);
+        check.against_listing(&listing)?;
         let needs_streams_up_to = listing.youngest_left.filter(|_| !is_known);
         let removed_ids = &listing.ids;
-        // A retry of an accepted write must succeed like the original.
         if !is_known && removed_ids.len() > REMOVED_IDS_MAX {
             let message = format!(
                 "the write would remove {} earlier writes to the key, but a causal or eventual \
@@ -315,6 +334,9 @@ impl Serving<'_> {
         }
         if !is_known && !seen.has_room_for(value_type, op, removed_ids) {
             return Err(latitude_range::Refusal::Full.into_error());
+        }
+        if !is_known && seen.content.overflows(op) && overflow::is_refused(&kv.cluster) {
+            return Err(overflow::of_add(key));
         }
         Ok(Found { epoch, base, relies_on, in_base, current_version, listing, needs_streams_up_to })
     }
@@ -389,20 +411,22 @@ fn no_origin(why: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use latitude_range::RangeMeta;
+    use latitude_range::{RangeMeta, VersionBounds};
     use latitude_types::{KeyspaceId, RangeId};
 
     use super::*;
 
     #[test]
-    fn only_a_register_write_that_cannot_be_folded_yet_skips_the_read() {
+    fn only_a_register_write_that_beats_the_base_skips_the_read() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
+        meta.last_commit_ts.time = Timestamp::from_ms(9);
+        let versions = VersionBounds::new(&Default::default(), &meta);
         meta.last_commit_ts.time = Timestamp::from_ms(20);
         let reads = |meta: &RangeMeta, key: &[u8], birth| {
             let base = Summary {
                 meta: meta.clone().into(),
-                folded_up_to: Timestamp::from_ms(9),
+                versions: versions.clone(),
                 garbage: Default::default(),
                 locks: Default::default(),
             };

@@ -11,6 +11,7 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, Key, Level, Reason, WriteTime};
 
+use super::local::order::Check;
 use crate::host::clock::with_deadline;
 use crate::kv::request::{Operation, Request};
 use crate::kv::router::serve_boxed;
@@ -72,6 +73,9 @@ impl Serving<'_> {
             return Ok(unwritten(read, false));
         };
         let version = WriteTime::from_wire(&version)?;
+        if let Some(own) = request.id {
+            Check::of(self.request).against(&own.id, version)?;
+        }
         // A touch loses to a later put, like any write. Otherwise its retry would change the expiry of that put.
         if request.id.is_some_and(|own| WriteTime::of_local_write(&own.id) < version) {
             read.receipt.superseded = self.wants_full_receipt();
