@@ -16,6 +16,7 @@ use latitude_client::{NodeId, RangeId};
 use latitude_testbed::Node;
 use latitude_tests::cli::Cli;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
+use latitude_tests::raw::{self, Raw};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
@@ -31,11 +32,11 @@ const RANGES: u32 = 8;
 const SECONDS_VAR: &str = "LATITUDE_TRANSFER_SECONDS";
 const SECONDS: u64 = 10;
 
-/// The variable with the path of an earlier release's program.
+/// The variable with the path of the previous release's program.
 const RELEASED_VAR: &str = "LATITUDE_RELEASED_BIN";
 
-/// The exit code for that reason.
-const NOT_ENABLED: i32 = 2;
+/// The exit code of a rejected request.
+const REJECTED: i32 = 2;
 
 async fn loaded(name: &str) -> Result<(Fixture, Steady)> {
     under_load(Fixture::three(name, Duration::from_millis(2)).await?).await
@@ -55,7 +56,7 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     // `init` has enabled all features.
     let first = fixture.cluster().node(0);
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 9 is enabled."));
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 10 is enabled."));
     restart_in_turn(&fixture, &mut load).await?;
     versions_are(&fixture, [env!("CARGO_PKG_VERSION"); 3]).await?;
     load.finish().await?;
@@ -64,8 +65,8 @@ async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the program of an earlier release: `cargo xtask upgrade` builds it and runs this"]
-async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
+#[ignore = "needs the program of the previous release: `cargo xtask upgrade` builds it and runs this"]
+async fn an_upgrade_and_a_rollback_node_by_node_let_no_error_reach_a_caller() -> Result<()> {
     let released = std::env::var_os(RELEASED_VAR).context(RELEASED_VAR)?;
     let dir = RunDir::new("upgrade-program")?;
     // Nodes are started by this link. It changes to the new program while they run.
@@ -79,56 +80,43 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
         |version: &Path| fs::remove_file(&program).and_then(|()| symlink(version, &program));
     let (first, new) = (fixture.cluster().node(0), env!("CARGO_PKG_VERSION"));
     let old = fixture.client("eu").status_of(&first.address().to_string()).await?.version;
-    let has_level_5 = old != "0.1.0";
-    // From 0.3.0 on, `init` has enabled it.
-    let has_level_6 = has_level_5 && old != "0.2.0";
-    let has_level_7 = has_level_6 && old != "0.3.0";
-    let has_level_8 = has_level_7 && old != "0.4.0";
-    let check_scans = async || match has_level_7 {
-        true => scans::work(&fixture).await,
-        false => scans::are_not_enabled(&fixture).await,
-    };
-    let commits = match has_level_6 {
-        true => Some(WatchedCommits::new(&fixture).await?.repeat()),
-        false => None,
-    };
+    let commits = WatchedCommits::new(&fixture).await?.repeat();
     scans::prepare(&fixture).await?;
-    install(binary()?.as_ref())?;
-    restart(&fixture, &mut load, 0, false).await?;
-    restart(&fixture, &mut load, 1, false).await?;
-    if !has_level_5 {
-        features::are_not_enabled(&fixture).await.context("while one old node remains")?;
-    }
-    check_scans().await.context("while one old node remains")?;
+
+    install(&binary()?)?;
+    restart(&fixture, &mut load, 0).await?;
+    restart(&fixture, &mut load, 1).await?;
     versions_are(&fixture, [new, new, &old]).await?;
+    features::work(&fixture).await.context("while one old node remains")?;
+    scans::work(&fixture).await.context("while one old node remains")?;
     ensure!(admin(first, "status --wait 2m", 0)?.contains("upgrade the older version"));
-    ensure!(admin(first, "upgrade finish", NOT_ENABLED)?.contains("runs an older version"));
-    restart(&fixture, &mut load, 2, false).await?;
+    ensure!(admin(first, "upgrade finish", REJECTED)?.contains("runs an older version"));
+    restart(&fixture, &mut load, 2).await?;
     versions_are(&fixture, [new; 3]).await?;
-    features::work(&fixture).await.context("after the upgrade")?;
-    if has_level_5 {
-        // The first use of those features has enabled no level that the release lacks, so a rollback still works.
-        for version in [released.as_ref(), binary()?.as_ref()] {
-            install(version)?;
-            restart(&fixture, &mut load, 2, true).await?;
-            features::are_stored(&fixture).await?;
-        }
-    }
     ensure!(admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    match has_level_6 {
-        true => features::level_6_works(&fixture, has_level_7, has_level_8).await?,
-        false => features::wait_for_level_6(&fixture).await?,
+    scans::work(&fixture).await.context("before the upgrade is finished")?;
+
+    // All nodes return to the release, with stores that the new version has written. Then they upgrade again.
+    for (program, version) in [(released.as_ref(), old.as_str()), (binary()?.as_path(), new)] {
+        install(program)?;
+        restart_in_turn(&fixture, &mut load).await?;
+        versions_are(&fixture, [version; 3]).await?;
+        features::are_stored(&fixture).await.with_context(|| format!("with {program:?}"))?;
+        scans::work(&fixture).await.with_context(|| format!("with {program:?}"))?;
     }
-    check_scans().await.context("before the upgrade is finished")?;
-    admin(first, "upgrade finish", 0)?;
-    scans::work(&fixture).await?;
+
+    ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 10 is enabled."));
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
-    // Restart again, now that every node is new, with stores that the new version has written.
+    install(released.as_ref())?;
+    is_refused(&fixture, &mut load, 2).await?;
+    install(&binary()?)?;
+    fixture.cluster().node(2).start().await?;
+    admin(fixture.cluster().node(2), "status --wait 2m", 0)?;
+
     restart_in_turn(&fixture, &mut load).await?;
     features::are_stored(&fixture).await?;
-    if let Some(finish) = commits {
-        finish.await?;
-    }
+    scans::work(&fixture).await?;
+    commits.await?;
     load.finish().await?;
     fixture.target().replicas_equal(KEYSPACE, TIMEOUT).await?;
     fixture.passed();
@@ -158,31 +146,46 @@ async fn versions_are(fixture: &Fixture, expected: [&str; 3]) -> Result<()> {
 
 async fn restart_in_turn(fixture: &Fixture, load: &mut Steady) -> Result<()> {
     for index in 0..fixture.cluster().nodes().len() {
-        restart(fixture, load, index, true).await?;
+        restart(fixture, load, index).await?;
     }
     Ok(())
 }
 
-/// `is_upgraded`: whether the first node supports `can-stop` before its restart.
-async fn restart(
-    fixture: &Fixture,
-    load: &mut Steady,
-    index: usize,
-    is_upgraded: bool,
-) -> Result<()> {
+/// Restarts a node with the installed program, which its peers must refuse. Leaves the node stopped.
+async fn is_refused(fixture: &Fixture, load: &mut Steady, index: usize) -> Result<()> {
+    let (node, number) = (fixture.cluster().node(index), fixture.number(index).await?);
+    eventually("the node has read the new level", async || {
+        ensure!(!admin(node, "status --wait 2m", 0)?.contains("admin upgrade finish"));
+        Ok(())
+    })
+    .await?;
+    node.terminate(TIMEOUT).await?;
+    node.start().await?;
+    let other = fixture.cluster().node(0);
+    eventually("the status names the refused node", async || {
+        let status = admin(other, "status", 1)?;
+        ensure!(status.contains("refuses the earlier release"), "{status}");
+        Ok(())
+    })
+    .await?;
+    let forget = admin(other, &format!("node forget {number} --yes"), REJECTED)?;
+    ensure!(forget.contains("is running an earlier release"), "{forget}");
+    let put = Raw::to(node.address())?.execute(raw::command("default", raw::put("k", "v"))).await;
+    ensure!(put.is_err(), "the refused node has served a strict put: {put:?}");
+    load.advance(100).await?;
+    node.terminate(TIMEOUT).await.map(drop)
+}
+
+async fn restart(fixture: &Fixture, load: &mut Steady, index: usize) -> Result<()> {
     let nodes = fixture.cluster().nodes();
     let node = &nodes[index];
-    if is_upgraded || index > 0 {
-        admin(node, &format!("node can-stop {} --wait 2m", fixture.number(index).await?), 0)?;
-    }
+    admin(node, &format!("node can-stop {} --wait 2m", fixture.number(index).await?), 0)?;
     let next = (index + 1) % nodes.len();
     let can_stop_next = format!("node can-stop {}", fixture.number(next).await?);
     let status = node.terminate(TIMEOUT).await?;
     ensure!(status.success(), "{} ended with {status}", node.name());
-    if is_upgraded {
-        admin(&nodes[next], &can_stop_next, 1)?;
-        admin(&nodes[next], "status", 1)?;
-    }
+    admin(&nodes[next], &can_stop_next, 1)?;
+    admin(&nodes[next], "status", 1)?;
     load.advance(100).await.with_context(|| format!("while {} is down", node.name()))?;
     node.start().await?;
     admin(node, "status --wait 2m", 0)?;

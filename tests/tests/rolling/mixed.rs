@@ -1,11 +1,10 @@
-//! Raft between a release and this version. With one of three nodes down, every quorum has both.
+//! Raft between the previous release and this version. With one of three nodes down, every quorum has both.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::Level;
 use latitude_testbed::Node;
 use latitude_tests::fixture::{RunDir, TIMEOUT, binary};
 use latitude_tests::raw::http;
@@ -17,7 +16,7 @@ use super::{RELEASED_VAR, admin};
 const SHORT_LOGS: &[&str] = &["--snapshot-log-bytes", "1MiB", "--kept-log-percent", "0"];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the program of an earlier release: `cargo xtask upgrade` builds it and runs this"]
+#[ignore = "needs the program of the previous release: `cargo xtask upgrade` builds it and runs this"]
 async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -> Result<()> {
     let (old, new) =
         (PathBuf::from(std::env::var_os(RELEASED_VAR).context(RELEASED_VAR)?), binary()?);
@@ -30,21 +29,12 @@ async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -
     let fixture = fixture.await?;
     let [first, second, third] = [0, 1, 2].map(|index| fixture.cluster().node(index));
     let numbers = [fixture.number(0).await?, fixture.number(1).await?, fixture.number(2).await?];
-    let version = fixture.client("eu").status_of(&first.address().to_string()).await?.version;
-    // Older releases keep no logs for absent replicas, and have no transactions across ranges.
-    let (flags, mut commits) = if ["0.1.0", "0.2.0"].contains(&version.as_str()) {
-        fixture.keyspace(KEYSPACE, 2).await?;
-        (&SHORT_LOGS[..2], None)
-    } else {
-        (SHORT_LOGS, Some(WatchedCommits::new(&fixture).await?))
-    };
+    let mut commits = WatchedCommits::new(&fixture).await?;
     let run = async |node: &Node, version: &PathBuf| {
         fs::remove_file(&program).and_then(|()| symlink(version, &program))?;
-        node.restart_with(flags, TIMEOUT).await
+        node.restart_with(SHORT_LOGS, TIMEOUT).await
     };
-    // The first release makes this keyspace causal. The session would then wait for the writes of a killed node.
-    let keys = fixture.client("eu").keyspace("default").with_level(Level::Strict);
-    // No node returns to the release.
+    let keys = fixture.client("eu").keyspace("default");
     for (leader, leader_version, voter, voter_version) in
         [(second, &old, third, &new), (third, &new, second, &old)]
     {
@@ -58,7 +48,7 @@ async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -
                 keys.put("large", "v".repeat(200_000)).await?;
             }
             ensure!(
-                counter(leader, "log_purges").await? >= 2.0,
+                counter(leader, "shortened_logs").await? >= 2.0,
                 "it still has the voter's next entry"
             );
             Ok(())
@@ -70,12 +60,10 @@ async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -
         run(leader, leader_version).await?;
         run(voter, voter_version).await?;
         eventually("a write commits", async || Ok(keys.put("small", "v").await?)).await?;
-        ensure!(counter(voter, "snapshots_installed").await? >= 1.0, "no snapshot was needed");
+        ensure!(counter(voter, "installed_snapshots").await? >= 1.0, "no snapshot was needed");
 
         for (from, to) in [(1, 2), (2, 1), (1, 2)] {
-            if let Some(commits) = &mut commits {
-                commits.commit().await?;
-            }
+            commits.commit().await?;
             fixture.hand_over(KEYSPACE, numbers[from], numbers[to]).await?;
         }
     }
@@ -99,7 +87,7 @@ async fn mixed_versions_elect_transfer_and_send_snapshots_in_both_directions() -
 
 async fn counter(node: &Node, name: &str) -> Result<f64> {
     let (_, metrics) = http(node.address(), "/metrics").await?;
-    let prefix = format!("latitude_{name} ");
+    let prefix = format!("latitude_{name}_total ");
     let value = metrics.lines().find_map(|line| line.strip_prefix(&prefix));
     Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
 }
