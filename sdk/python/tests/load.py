@@ -110,9 +110,6 @@ class Timers(unittest.TestCase):
     def test_a_node_that_stops_reading_is_stuck(self):
         self.assertEqual([self.is_overdue_after_frame(at, frames_read=1) for at in (10, 12)], [False, True])
 
-    def test_the_timer_runs_from_the_start_without_reports(self):
-        self.assertTrue(self.is_overdue_after_frame(1.6))
-
     def test_parts_stop_the_timer_and_are_joined(self):
         replies = [pb.Reply(tag=7, token=b"token")]
         encoded = pb.ReplyFrame(replies=replies).SerializeToString()

@@ -1,4 +1,4 @@
-//! A distant node is not a dead one.
+//! A distant node is not a dead one, and a distant client's writes do not lose to earlier ones.
 
 use std::time::Duration;
 
@@ -44,5 +44,37 @@ async fn check(sdk: Sdk, url: &str) -> Result<()> {
         adapter.expect(json!({"op": "next", "name": "w", "timeout": 30}), json!({"value": "v"})),
         adapter.expect(json!({"op": "take", "args": [key, 100, 1]}), json!({"allowed": true})),
     )?;
+    Ok(())
+}
+
+/// A client's estimate of the clock lags by the way of a reply, so its births are below those of recent writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_causal_write_of_a_distant_client_wins_over_an_earlier_one() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    install_all().await?;
+    let (_turn, dir) = (turn().await, RunDir::new("sdk-later-write")?);
+    let address = Single::free_address()?;
+    let link = Link::open(LinkOptions::to(address)).await?;
+    link.set_round_trip(Duration::from_millis(200));
+    let advertise = format!("--advertise-from=far={}", link.address());
+    let node = Single::start(&dir.path().join("store"), address, &[&advertise])?;
+    node.serves().await?;
+    let (near, url) = (node.client(), format!("{}?region=far", url(&[link.address()])));
+    let check = async |sdk: Sdk| {
+        let (adapter, key) = (sdk.connect(&url).await?, sdk.own("key"));
+        for (op, args, value) in [
+            ("put", json!([key, "new"]), json!("new")),
+            ("batch", json!([[["put", key, "newer"]]]), json!("newer")),
+            ("delete", json!([key]), json!(null)),
+        ] {
+            near.keyspace("default").put(&key, "old").await?;
+            adapter.call(json!({"op": op, "args": args, "level": "causal"})).await?;
+            adapter.expect(json!({"op": "get", "args": [key]}), json!({"value": value})).await?;
+        }
+        Ok(())
+    };
+    all_passed(join_all(Sdk::ALL.map(check)).await)?;
+    drop(node);
+    dir.discard();
     Ok(())
 }

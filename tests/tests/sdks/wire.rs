@@ -2,23 +2,24 @@
 
 mod delete_prefix;
 mod home;
+mod later_writes;
 mod load;
 mod moments;
 mod not_closed;
 mod recovery;
 mod search;
+mod sessions;
 mod superseded;
 mod transactions;
+mod watches;
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
-use futures::future::try_join_all;
 use futures::stream::BoxStream;
 use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
@@ -29,7 +30,7 @@ use serde_json::json;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{interval, sleep, timeout};
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -89,7 +90,22 @@ fn version() -> v1::Version {
     v1::Version { time: CLOCK, writer: Some(v1::version::Writer::Node(1)), sequence: 0 }
 }
 
+fn new_token() -> Token {
+    Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 0 })
+}
+
+fn with_token(mut frame: v1::ReplyFrame, default: &bytes::Bytes) -> v1::ReplyFrame {
+    for reply in &mut frame.replies {
+        if reply.token.is_empty() && !matches!(reply.result, Some(v1::reply::Result::Error(_))) {
+            reply.token = default.clone();
+        }
+    }
+    frame
+}
+
 struct Node {
+    /// It replaces an empty token in a success. The Rust SDK decodes tokens, and a real node always sends it one.
+    default_token: bytes::Bytes,
     place: v1::NodeLocation,
     region: &'static str,
     all: Vec<v1::NodeLocation>,
@@ -126,10 +142,11 @@ impl Latitude for Node {
         request: Request<Streaming<v1::CommandFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
         let connection = [request.local_addr(), request.remote_addr()];
-        let (mut incoming, (replies, mut scripted)) = (request.into_inner(), unbounded_channel());
+        let (mut incoming, (replies, mut scripted)) =
+            (request.into_inner(), unbounded_channel::<Result<_, Status>>());
         let (outgoing, mut ready) = unbounded_channel();
         let (region, sent) = (self.region, self.sent.clone());
-        let is_paused = Arc::new(AtomicBool::new(false));
+        let (is_paused, token) = (Arc::new(AtomicBool::new(false)), self.default_token.clone());
         tokio::spawn(async move {
             // The count stays 0 until the client requests progress reports.
             let (mut frames_read, mut reports) = (0_u64, interval(Duration::from_millis(100)));
@@ -144,7 +161,7 @@ impl Latitude for Node {
                         }
                         continue;
                     }
-                    Some(reply) = scripted.recv() => reply,
+                    Some(reply) = scripted.recv() => reply.map(|frame| with_token(frame, &token)),
                     _ = reports.tick(), if frames_read > 0 && !is_paused.load(Ordering::Relaxed) => {
                         Ok(v1::ReplyFrame::default())
                     }
@@ -168,9 +185,9 @@ impl Latitude for Node {
 
     async fn watch(
         &self,
-        _: Request<v1::WatchRequest>,
+        request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("real nodes test watches"))
+        Ok(Response::new(watches::frames(&request.get_ref().keyspace)))
     }
 
     async fn locate(
@@ -233,6 +250,11 @@ impl Scene {
         }
         for ((incoming, &region), place) in listeners.into_iter().zip(regions).zip(all.clone()) {
             let node = LatitudeServer::new(Node {
+                default_token: if sdk == Sdk::Rust {
+                    new_token().encode().into()
+                } else {
+                    bytes::Bytes::new()
+                },
                 place,
                 region,
                 all: all.clone(),
@@ -328,12 +350,10 @@ async fn a_session_carries_its_token_and_its_clock(mut scene: Scene) -> Result<(
             && third.id()?.answered_below == third.id()?.sequence
     );
 
-    // The client's own session begins again, and one from a cookie fails.
-    third.fail(Code::InvalidArgument, "TOKEN_FOREIGN", v1::Outcome::NotApplied);
-    let again = scene.next().await?;
-    ensure!(again.command.token.is_empty() && again.command.slot_reset);
-    again.succeed("c");
+    third.succeed("c");
     put.await?;
+
+    // A session from a cookie first reads the clock, and never begins again.
     scene.adapter.call(json!({"op": "session", "session": "s", "args": ["Y29va2ll"]})).await?;
     let put = scene.put(Some("s"));
     let join = scene.next().await?;
@@ -350,7 +370,7 @@ async fn a_session_carries_its_token_and_its_clock(mut scene: Scene) -> Result<(
 }
 
 async fn the_rust_sdk_merges_tokens_itself(mut scene: Scene) -> Result<()> {
-    let mut merged = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 0 });
+    let mut merged = new_token();
     let (empty, mut in_flight) = (merged.clone(), Vec::new());
     for node in [1, 2] {
         in_flight.push((node, scene.put(None), scene.next().await?));
@@ -367,46 +387,6 @@ async fn the_rust_sdk_merges_tokens_itself(mut scene: Scene) -> Result<()> {
     ensure!(third.command.token == merged.encode(), "the token is dropped");
     ensure!(third.id()?.birth > CLOCK + 2 && third.id()?.answered_below == third.id()?.sequence);
     Ok(())
-}
-
-async fn a_blocked_session_is_reset_although_other_keyspaces_serve(sdk: Sdk) -> Result<()> {
-    let mut scene = Scene::start(sdk, None).await?;
-    let put = scene.put(None);
-    scene.next().await?.succeed("lost");
-    put.await?;
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(90) {
-        for keyspace in ["blocked", "other"] {
-            let mut put = pin!(scene.adapter.call(
-                json!({"op": "put", "args": ["k", "v"], "keyspace": keyspace, "timeout": 0.5})
-            ));
-            loop {
-                let sent = tokio::select! {
-                    _ = &mut put => break,
-                    sent = scene.next() => sent?,
-                };
-                if sent.command.token.is_empty() {
-                    ensure!(began.elapsed() >= Duration::from_secs(30), "{sdk:?} resets early");
-                    return Ok(());
-                }
-                match &*sent.command.keyspace {
-                    "blocked" => {
-                        sent.fail(Code::Unavailable, "REPLICA_BEHIND", v1::Outcome::NotApplied)
-                    }
-                    _ => sent.succeed("lost"),
-                }
-            }
-        }
-    }
-    anyhow::bail!("{sdk:?} keeps its session")
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_clients_own_session_is_reset_after_30_s() -> Result<()> {
-    latitude_tests::needs!(SDKS);
-    try_join_all(Sdk::THIN.map(a_blocked_session_is_reset_although_other_keyspaces_serve))
-        .await
-        .map(drop)
 }
 
 async fn a_forked_process_has_its_own_ids(mut scene: Scene) -> Result<()> {

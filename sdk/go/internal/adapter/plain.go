@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"maps"
+	"math/big"
 
 	latitude "latitude.invalid/sdk"
 )
@@ -104,7 +106,7 @@ func withState(state latitude.State, result object) object {
 		siblings = append(siblings, string(sibling))
 	}
 	maps.Copy(result, object{
-		"value": plain(state.Value), "counter": state.Counter, "elements": plainEach(state.Elements),
+		"value": plain(state.Value), "counter": cmp.Or(state.ExactCounter, big.NewInt(state.Counter)), "elements": plainEach(state.Elements),
 		"fields": fields, "flag": state.Flag, "siblings": siblings,
 	})
 	return result

@@ -5,7 +5,7 @@ import { createServer } from "node:net";
 
 import keyvTestSuite, { keyvIteratorTests } from "@keyv/test-suite";
 import Keyv from "keyv";
-import { connect, text } from "latitude";
+import { connect, LatitudeError, text } from "latitude";
 import { KeyvLatitude } from "latitude/keyv";
 import * as testing from "latitude/testing";
 import * as vitest from "vitest";
@@ -66,6 +66,16 @@ test("namespaces are separate, even with a common start or without Keyv's prefix
   await all[0].clear();
   await all[3].clear();
   expect(await Promise.all(all.map((keyv) => keyv.get("k")))).toEqual([undefined, 1, 2, undefined]);
+});
+
+test("a call is repeated after the client has given up its session", async () => {
+  const keyv = open({ namespace: "reset" });
+  const batch = vi.spyOn(Object.getPrototypeOf(db), "batch");
+  for (const [call, result] of [[() => keyv.set("k", "v"), true], [() => keyv.get("k"), "v"], [() => keyv.delete("k"), true]]) {
+    batch.mockResolvedValueOnce([new LatitudeError("SESSION_RESET", "")]);
+    expect(await call()).toBe(result);
+  }
+  batch.mockRestore();
 });
 
 test("a read during an outage is reported", async () => {

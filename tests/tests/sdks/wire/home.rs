@@ -32,7 +32,7 @@ impl Scene {
     }
 
     /// Answers all commands until a call has its result.
-    async fn answer_until(
+    pub(super) async fn answer_until(
         &mut self,
         call: impl Future<Output = Result<Value>>,
         answer: impl Fn(&Sent),
@@ -106,6 +106,32 @@ async fn a_session_keeps_the_tokens_of_two_nodes() -> Result<()> {
         let _next = scene.adapter.call(put("ada", "causal"));
         let token = format!("{:?}", scene.next().await?.command.token);
         ensure!(token.contains("STRICT") && token.contains("CAUSAL"), "{token} lacks a write");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_fails_if_its_token_cannot_be_merged() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    side_by_side(&REGIONS, async |mut scene| {
+        // It merges tokens without a node.
+        if scene.sdk == Sdk::Rust {
+            return Ok(());
+        }
+        scene.begin_session("ada").await?;
+        let strict = scene.adapter.call(put("ada", "strict"));
+        let away = scene.drive_away("NO_QUORUM").await?;
+        let causal = scene.adapter.call(put("ada", "causal"));
+        scene.answer_until(causal, |sent| sent.succeed("home")).await?;
+        away.succeed("away");
+        let refuse = |join: &Sent| join.fail(Code::Internal, "INTERNAL", NotApplied);
+        let result = scene.answer_until(strict, refuse).await?;
+        ensure!(result == json!({"error": "INTERNAL", "unknown": true}), "{result}");
+
+        let _next = scene.adapter.call(put("ada", "causal"));
+        let next = scene.next().await?.command;
+        ensure!(next.id.is_some() && next.token == "home", "{next:?}");
         Ok(())
     })
     .await
