@@ -55,3 +55,25 @@ async fn a_filter_reports_numbers_that_are_text() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sum_of_floats_is_finite_or_rejected() -> Result<()> {
+    with_node("floats", async |cli, _| {
+        cli.ok("admin keyspace create two --split-at b").await?;
+        for keyspace in ["default", "two"] {
+            for key in ["a", "b"] {
+                cli.ok(&format!("put {key} 1e308 -k {keyspace}")).await?;
+            }
+            for flags in ["", " --partial", " --output json"] {
+                let line = format!("aggregate --sum= -k {keyspace}{flags}");
+                let (out, error) = cli.exits(2, &line).await?;
+                ensure!(out.is_empty() && error.contains("OVERFLOW"), "{line}: {out}{error}");
+            }
+        }
+        cli.ok("put huge 1e999").await?;
+        let (_, error) = cli.exits(2, "aggregate h --max=").await?;
+        ensure!(error.contains("huge"), "{error}");
+        Ok(())
+    })
+    .await
+}
