@@ -176,14 +176,14 @@ impl Model {
         }
     }
 
-    /// Whether the reply to the last operation matches this content.
+    /// Whether the reply to the last operation matches this content. An entry without a sum limit clamps its sum.
     fn matches_reply(&self, done: &WriteResult) -> bool {
         match (self, done) {
             (
                 Self::Counter(_, sum),
                 WriteResult::Added { sum: returned, .. }
                 | WriteResult::OutOfBounds { found: returned },
-            ) => i128::from(*returned) == sum.unwrap_or_default(),
+            ) => *returned == latitude_range::saturated(sum.unwrap_or_default()),
             _ => true,
         }
     }

@@ -44,12 +44,15 @@ async fn overflow_in_a_cut(script: &Script) -> Result<()> {
 
 #[test]
 fn every_kind_of_add_is_rejected_at_the_limit_and_names_its_key() {
-    play(layout(1, 3), counters(), async |script| {
+    let grouped = wire::CreateKeyspaceRequest { group_separator: "/".into(), ..counters() };
+    play(layout(1, 3), grouped, async |script| {
         separate_leaders(script).await?;
         script.strict().add("x", i64::MAX - 5).await?;
         script.strict().add("y", i64::MIN).await?;
+        script.strict().add("y/b", i64::MAX).await?;
         script.until_quiet().await?;
-        let group = [add("w", 1), add("x", 6)].into_iter().filter_map(|item| item.write).collect();
+        let group =
+            [add("y/a", 1), add("y/b", 1)].into_iter().filter_map(|item| item.write).collect();
         let group = Operation::Transact(wire::Transact { writes: group, ..Default::default() });
         let bounded = wire::CounterAdd { least: Some(0), ..unbounded("x", 6) };
         for node in [1, 2] {
@@ -57,8 +60,10 @@ fn every_kind_of_add_is_rejected_at_the_limit_and_names_its_key() {
                 ensure_overflow(&script.send(node, level, plain_add("x", 6)).await, "x")?;
                 ensure_overflow(&script.send(node, level, plain_add("y", -1)).await, "y")?;
             }
-            for operation in [group.clone(), Operation::CounterAdd(bounded.clone())] {
-                ensure_overflow(&script.send(node, Level::Strict, operation).await, "x")?;
+            for (write, key) in
+                [(group.clone(), "y/b"), (Operation::CounterAdd(bounded.clone()), "x")]
+            {
+                ensure_overflow(&script.send(node, Level::Strict, write).await, key)?;
             }
             for other in ["w", "a"] {
                 let both = commit(vec![add(other, 1), add("x", 6)]);
@@ -66,7 +71,8 @@ fn every_kind_of_add_is_rejected_at_the_limit_and_names_its_key() {
             }
         }
         until_settled(script).await?;
-        ensure_sums(script, &[("a", 0), ("w", 0), ("x", i64::MAX - 5), ("y", i64::MIN)]).await
+        ensure_sums(script, &[("a", 0), ("w", 0), ("x", i64::MAX - 5), ("y", i64::MIN), ("y/a", 0)])
+            .await
     });
 }
 
