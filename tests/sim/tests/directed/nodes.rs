@@ -96,8 +96,11 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
     workload().prepare(&mut cluster).unwrap();
     let running = workload().start(&mut cluster);
     cluster.run_for(Duration::from_secs(5)).unwrap();
-    [2, 3].into_iter().for_each(|node| cluster.restart(node));
-    cluster.run_for(Duration::from_secs(5)).unwrap();
+    // The invariant checks need the nodes to get their ids in order.
+    for node in [2, 3] {
+        cluster.restart(node);
+        cluster.run_for(Duration::from_millis(2_500)).unwrap();
+    }
     become_healthy(&mut cluster, 3);
     println!("three replicas of everything after {:?}", cluster.now());
     cluster.run_for(Duration::from_secs(3)).unwrap();
