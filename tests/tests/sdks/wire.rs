@@ -304,6 +304,10 @@ async fn a_write_keeps_its_id_at_every_node(mut scene: Scene) -> Result<()> {
             next = scene.next().await?;
         }
         ensure!(next.region != last.region, "the client stays with a {failure} node");
+        if failure == "silent" {
+            // The Rust SDK would otherwise wait for this attempt when it returns to the node.
+            drop(last.replies.send(Err(Status::unavailable("broken"))));
+        }
         last = next;
     }
     ensure!(last.write()? == first.write()?, "a retry has a new id");
