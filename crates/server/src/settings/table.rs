@@ -47,7 +47,7 @@ settings! {
         /// of one node: it admits no other node, and does not start if its cluster has other members.
         join: Vec<Address> { value: "ADDR", default: "" => Vec::new() }
 
-        /// With an empty store: forget the member that had this address, once it has been unreachable for 30 s
+        /// With an empty store: forget the unreachable member that had this address, and take its place
         ///
         /// That discards the causal and eventual writes that only its store has. So set this only if the node cannot
         /// start without its volume. Otherwise the node waits for `latitude admin node forget`.

@@ -3,8 +3,6 @@
 //! The predecessor's store may only be unmounted, with the only copy of its last local writes. So the new node waits
 //! until the predecessor is gone. With `--replace-store`, it forgets the predecessor as an operator would.
 
-use std::time::Duration;
-
 use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{Error, NodeId, Reason};
@@ -12,10 +10,6 @@ use tonic::transport::Channel;
 
 use super::join::error_of;
 use crate::host::Host;
-
-/// `--replace-store` forgets a predecessor that has been unreachable for this long. A shorter `--replace-after`
-/// overrides it.
-const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// The member whose address `newcomer` has. `None` if there is none, or if `newcomer` is a member itself.
 pub(super) fn find<'a>(
@@ -64,13 +58,7 @@ pub(super) async fn check_gone(
         return Err(refusal(predecessor));
     }
     let node = NodeId(predecessor.node);
-    let lost_after = LOST_AFTER.min(host.settings.replace_after.get());
-    if Duration::from_millis(predecessor.silent_ms) < lost_after {
-        return Err(waiting(format!(
-            "this node has an empty store and --replace-store, so it replaces {node} once that has been unreachable \
-             for {lost_after:?}"
-        )));
-    }
+    // The member refuses while another node reaches the predecessor, or a range needs it.
     let forget = v1::SetNodeRequest { node: node.0, wanted: v1::NodeState::Gone as i32 };
     admin.set_node(forget).await.map_err(|status| {
         waiting(format!(
