@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use latitude_client::{Commit, Level, Transaction, wire};
+use latitude_sim::Cluster;
 use latitude_sim::cluster::Crash;
 use tokio::time::{Instant, sleep};
 
-use super::script::{SECOND, Script, layout, play, split_at};
+use super::script::{SECOND, Script, layout, play_on, split_at};
 
 const KEY: &str = "job";
 const TTL: Duration = Duration::from_secs(30);
@@ -16,9 +17,13 @@ const MARGIN: Duration = SECOND;
 /// The nodes follow a jump at different moments, and a request may have to be retried.
 const LATE_MAX: Duration = Duration::from_secs(3);
 const MINUTE_MS: i64 = 60_000;
+/// All clocks start this far behind, because the simulation allows no timestamp ahead of true time.
+const BEHIND_MS: i64 = 120 * MINUTE_MS;
 
-fn log_only() -> wire::CreateKeyspaceRequest {
-    wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) }
+fn play(seed: u64, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    let mut cluster = Cluster::new(layout(seed, 3));
+    ALL.iter().for_each(|node| cluster.skew(*node, -BEHIND_MS));
+    play_on(cluster, wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) }, script);
 }
 
 /// A lock that only the script renews.
@@ -31,7 +36,10 @@ struct Lock {
 impl Script {
     /// Sends an operation to the first of the nodes that answers it.
     async fn lock_request(&self, operation: wire::command::Operation) -> Result<wire::LockResult> {
-        for node in self.on(|cluster| cluster.nodes()).await.into_iter().cycle().take(200) {
+        let running = self.on(|cluster| {
+            ALL.iter().copied().filter(|node| cluster.is_up(*node)).collect::<Vec<_>>()
+        });
+        for node in running.await.into_iter().cycle().take(200) {
             let reply = self.send(node, Level::Strict, operation.clone()).await;
             if let Ok(wire::Reply { result: Some(wire::reply::Result::Lock(result)), .. }) = reply {
                 return Ok(result);
@@ -58,11 +66,11 @@ impl Script {
     }
 
     /// Competes for the lock, and checks that it is free neither too early nor too late.
-    async fn take_after(&self, lock: &Lock) -> Result<()> {
+    async fn take_after(&self, lock: &Lock, late_max: Duration) -> Result<()> {
         loop {
             let next = self.take().await?;
             let waited = lock.sent.elapsed();
-            ensure!(waited < TTL + LATE_MAX, "the lock is still held after {waited:?}");
+            ensure!(waited < TTL + late_max, "the lock is still held after {waited:?}");
             if let Some(next) = next {
                 ensure!(waited >= TTL - MARGIN, "two clients hold the lock after {waited:?}");
                 ensure!(next.fence > lock.fence);
@@ -74,7 +82,10 @@ impl Script {
 
     async fn set_clocks(&self, nodes: &[u32], ahead_ms: i64) {
         let nodes = nodes.to_vec();
-        self.on(move |cluster| nodes.iter().for_each(|node| cluster.skew(*node, ahead_ms))).await;
+        self.on(move |cluster| {
+            nodes.iter().for_each(|node| cluster.skew(*node, ahead_ms - BEHIND_MS))
+        })
+        .await;
     }
 
     async fn crash_nodes(&self, nodes: &[u32]) {
@@ -96,11 +107,11 @@ fn lock_lasts_through(
     seed: u64,
     faults: impl AsyncFnOnce(&Script, &mut Lock) -> Result<()> + 'static,
 ) {
-    play(layout(seed, 3), log_only(), async |script| {
+    play(seed, async |script| {
         let mut lock = script.take().await?.unwrap();
         sleep(2 * SECOND).await;
         faults(script, &mut lock).await?;
-        script.take_after(&lock).await
+        script.take_after(&lock, LATE_MAX).await
     });
 }
 
@@ -117,14 +128,35 @@ fn the_next_holder_waits_for_the_real_time_after_a_jump_of_any_length() {
 #[test]
 fn a_lock_outlasts_a_jump_of_a_majority_without_its_leader() {
     lock_lasts_through(2, async |script, _| {
-        let [leader, a, b] = script.nodes_of(KEY).await?;
+        let [_, a, b] = script.nodes_of(KEY).await?;
         script.set_clocks(&[a, b], MINUTE_MS).await;
-        sleep(8 * SECOND).await;
-        ensure!(script.take().await?.is_none());
-        // The old leader only catches up, so it must learn the jump from its peers.
-        script.set_clocks(&[leader], MINUTE_MS).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_leader_that_only_catches_up_learns_the_jump_from_its_peers() {
+    lock_lasts_through(12, async |script, _| {
+        let [leader, a, b] = script.nodes_of(KEY).await?;
+        script.set_clocks(&[a, b], 10_000).await;
+        sleep(6 * SECOND).await;
+        script.set_clocks(&[leader], 10_000).await;
         sleep(4 * SECOND).await;
         script.lead(KEY, leader).await
+    });
+}
+
+/// The next leader cannot tell that the renewal followed the jump, so it counts the jump once more.
+#[test]
+fn a_leader_change_after_the_leaders_renewal_delays_the_next_holder_by_at_most_the_jump() {
+    play(13, async |script| {
+        let lock = script.take().await?.unwrap();
+        let [_, follower, _] = script.nodes_of(KEY).await?;
+        script.set_clocks(ALL, MINUTE_MS).await;
+        sleep(3 * SECOND).await;
+        ensure!(script.take().await?.is_none());
+        script.lead(KEY, follower).await?;
+        script.take_after(&lock, 60 * SECOND + 2 * LATE_MAX).await
     });
 }
 
@@ -239,7 +271,7 @@ fn a_holder_renews_after_a_jump_and_its_lock_then_ends_on_time() {
 
 #[test]
 fn a_guard_outlasts_a_jump_and_its_release_frees_the_lock_at_once() {
-    play(layout(10, 3), log_only(), async |script| {
+    play(10, async |script| {
         let guard = script.strict().try_lock(KEY, TTL).await?.unwrap();
         script.set_clocks(ALL, MINUTE_MS).await;
         for _ in 0..12 {
@@ -248,7 +280,7 @@ fn a_guard_outlasts_a_jump_and_its_release_frees_the_lock_at_once() {
         }
         guard.release().await?;
         let lock = script.take().await?.unwrap();
-        script.take_after(&lock).await
+        script.take_after(&lock, LATE_MAX).await
     });
 }
 

@@ -53,7 +53,15 @@ pub(crate) fn play(
     keyspace: wire::CreateKeyspaceRequest,
     script: impl AsyncFnOnce(&Script) -> Result<()> + 'static,
 ) {
-    let mut cluster = Cluster::new(layout);
+    play_on(Cluster::new(layout), keyspace, script);
+}
+
+/// Like [`play`], with nodes that have not started yet.
+pub(crate) fn play_on(
+    mut cluster: Cluster,
+    keyspace: wire::CreateKeyspaceRequest,
+    script: impl AsyncFnOnce(&Script) -> Result<()> + 'static,
+) {
     cluster.init().unwrap();
     let (actions, mut due) = mpsc::unbounded_channel();
     let client = cluster.start_client(WITHIN, |host| async move {
