@@ -112,11 +112,12 @@ async fn clients_go_on_with_the_survivor_and_the_old_nodes_are_refused() -> Resu
     cli.ok("backup create place").await?;
     cli.ok("admin status --wait 50s").await?;
     let mut watch = keys.watch("").await?;
+    let cached = keys.clone().with_level(Level::Sequential).cached("").await?;
     // n1 misses this write, but the watch and the backup have it.
     site.kill(&[1]).await?;
     keys.put("lost", "2").await?;
     watch.barrier().await?;
-    site.cli(&[2]).ok("backup create place").await?;
+    site.cli(&[2]).exits(1, "backup create place").await?;
     site.kill(&[2, 3]).await?;
 
     site.restart(&[1], &[]).await?;
@@ -146,6 +147,19 @@ async fn clients_go_on_with_the_survivor_and_the_old_nodes_are_refused() -> Resu
     site.apply(&[1], "").await?;
     site.audit(&[1], "").await?;
 
+    let error = keys.get("kept").await.err().context("the client's session has ended")?;
+    ensure!(error.reason == Reason::SessionReset, "{error}");
+    // The open watch and the cache go on, and bring no old token into the new session.
+    let events = watch.barrier().await?;
+    ensure!(matches!(&events[..], [Event::Reset { .. }, Event::Put { .. }]), "{events:?}");
+    let of_hit = eventually("the cache serves the recovered rows", async || {
+        let session = Session::new();
+        let got = cached.clone().with_session(session.clone()).get("lost").await?;
+        ensure!(got.attempts == 0 && got.value.is_none(), "{got:?}, {:?}", cached.cache_stats());
+        Ok(session)
+    })
+    .await?;
+    keys.clone().with_session(of_hit).get("kept").await?;
     ensure!(keys.get("kept").await?.value.is_some() && keys.get("lost").await?.value.is_none());
     let error =
         keys.clone().with_session(session).get("kept").await.err().context("the token is void")?;
