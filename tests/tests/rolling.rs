@@ -90,7 +90,9 @@ async fn an_upgrade_and_a_rollback_node_by_node_let_no_error_reach_a_caller() ->
     features::work(&fixture).await.context("while one old node remains")?;
     scans::work(&fixture).await.context("while one old node remains")?;
     ensure!(admin(first, "status --wait 2m", 0)?.contains("upgrade the older version"));
-    ensure!(admin(first, "upgrade finish", REJECTED)?.contains("runs an older version"));
+    for node in [first, fixture.cluster().node(2)] {
+        ensure!(admin(node, "upgrade finish", REJECTED)?.contains("runs an older version"));
+    }
     restart(&fixture, &mut load, 2).await?;
     versions_are(&fixture, [new; 3]).await?;
     ensure!(admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
@@ -168,12 +170,19 @@ async fn is_refused(fixture: &Fixture, load: &mut Steady, index: usize) -> Resul
         Ok(())
     })
     .await?;
-    let forget = admin(other, &format!("node forget {number} --yes"), REJECTED)?;
-    ensure!(forget.contains("is running an earlier release"), "{forget}");
+    let cannot_be_forgotten = || {
+        let forget = admin(other, &format!("node forget {number} --yes"), REJECTED)?;
+        ensure!(forget.contains("last ran an earlier release"), "{forget}");
+        Ok(())
+    };
+    cannot_be_forgotten()?;
     let put = Raw::to(node.address())?.execute(raw::command("default", raw::put("k", "v"))).await;
     ensure!(put.is_err(), "the refused node has served a strict put: {put:?}");
     load.advance(100).await?;
-    node.terminate(TIMEOUT).await.map(drop)
+    node.terminate(TIMEOUT).await?;
+    // Longer than the time after which a node counts as lost.
+    sleep(Duration::from_secs(10)).await;
+    cannot_be_forgotten()
 }
 
 async fn restart(fixture: &Fixture, load: &mut Steady, index: usize) -> Result<()> {

@@ -94,6 +94,7 @@ impl Control {
         tasks.spawn("planner", planner::run(Arc::clone(self)));
         tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(self)));
         tasks.spawn("apply samples", loads::sample_applies(Arc::clone(kv)));
+        tasks.spawn("level marker", upgrade::mark_lowest_level(Arc::clone(kv)));
         tasks.spawn("announce", announce::run(Arc::clone(kv)));
         tasks.spawn("retirement", retirement::run(Arc::clone(kv)));
     }

@@ -34,10 +34,10 @@ pub(crate) async fn set_node(
         v1::NodeState::Leaving => record.leave(),
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
-        v1::NodeState::Gone if control.cluster.is_running_outdated(id) => {
+        v1::NodeState::Gone if control.cluster.is_outdated(id) => {
             return Err(invalid(format!(
-                "{id} is running an earlier release, and its store may have the only copy of some writes: restart it \
-                 with this version"
+                "{id} last ran an earlier release, and its store may have the only copy of some writes: restart it \
+                 with this version. If that store is lost, first start an empty node at its address, or restart {own}"
             )));
         }
         v1::NodeState::Gone if !turns_out_lost(control, id).await => {

@@ -69,6 +69,9 @@ fn stuck_removals(control: &Control, cluster: &Cluster, directory: &Directory) -
     let mut stuck = Vec::new();
     for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
         let why = match control.cluster.witness_of(*id) {
+            _ if control.cluster.is_outdated(*id) => format!(
+                "the old replica cannot be removed while {id} has an earlier release: restart it with this version"
+            ),
             Some(witness) => format!(
                 "the removal of the old replica may wait for {id}, which {witness} reaches but this node does not: \
                  check the links of {id}"

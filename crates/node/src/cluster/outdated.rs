@@ -23,16 +23,13 @@ pub(crate) fn check_level(directory: &Directory, node: &str, level: u32) -> Resu
 }
 
 impl Cluster {
-    /// The members whose last greeting had too low a feature level.
-    pub(crate) fn outdated_nodes(&self) -> Vec<NodeId> {
-        let mut nodes = self.other_nodes();
-        nodes.retain(|node| self.peers.state(*node).refused_as_outdated.is_some());
-        nodes
+    /// Whether a member's last greeting had too low a feature level, and its store is not known to be missing.
+    pub(crate) fn is_outdated(&self, node: NodeId) -> bool {
+        let state = self.peers.state(node);
+        state.is_outdated && !state.has_empty_store
     }
 
-    /// Whether a node with too low a feature level still tries to connect, or accepts connections.
-    pub(crate) fn is_running_outdated(&self, node: NodeId) -> bool {
-        let limit = self.liveness_timeout() + self.peers.reconnect_time_max();
-        self.peers.state(node).refused_as_outdated.is_some_and(|at| at.elapsed() <= limit)
+    pub(crate) fn outdated_nodes(&self) -> Vec<NodeId> {
+        self.other_nodes().into_iter().filter(|node| self.is_outdated(*node)).collect()
     }
 }

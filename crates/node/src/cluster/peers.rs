@@ -77,8 +77,8 @@ pub(crate) struct PeerState {
     do_probes_pass: bool,
     /// The feature level in its last greeting.
     pub(crate) level: Option<u32>,
-    /// The time of that greeting, if its level was too low.
-    pub(super) refused_as_outdated: Option<Instant>,
+    /// That level was too low.
+    pub(super) is_outdated: bool,
     /// Its last health report had less free space than its minimum. A missed report changes nothing.
     pub(crate) is_disk_full: bool,
     /// It has reported a shutdown since its last start.
@@ -374,7 +374,7 @@ impl Peers {
         let checked = outdated::check_level(&directory, &node.to_string(), level);
         self.update_state(node, |state| {
             state.level = Some(level);
-            state.refused_as_outdated = checked.is_err().then(Instant::now);
+            (state.is_outdated, state.has_empty_store) = (checked.is_err(), false);
         });
         self.inner.versions.lock().insert(node, greeting.version.clone());
         if let Err(reason) = &checked

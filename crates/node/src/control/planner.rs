@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_directory::{Directory, LEVEL_MIN, Placement, RangeRecord};
+use latitude_directory::{Directory, Placement, RangeRecord};
 use latitude_placement::plan::{Action, Blocked, Limits, Plan, Proposal};
 use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, RangeId, Reason};
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use self::departures::Departures;
 use self::view::cluster;
-use super::{Control, upgrade};
+use super::Control;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, MoveCause};
 use crate::host::Host;
@@ -109,17 +109,13 @@ fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
     is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
 }
 
-/// Updates the meta range: the marker of the feature level, finished moves, and nodes that have left.
+/// Updates the meta range: finished moves, and nodes that have left.
 async fn update_records(
     control: &Control,
     directory: &Directory,
     departures: &mut Departures,
 ) -> Result<(), Error> {
     let kv = &*control.kv;
-    // The stores of an earlier release lack the marker. It only keeps that release out, so no request waits for it.
-    if !directory.has_level_marker() && directory.keyspaces().next().is_some() {
-        upgrade::enable(kv, LEVEL_MIN, Instant::now() + meta::WRITE_WITHIN).await?;
-    }
     move_history::update(kv, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
     for node in directory.nodes().filter(|node| node.state.is_leaving()) {

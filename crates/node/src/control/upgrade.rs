@@ -3,15 +3,21 @@
 //! A marker row in the directory enables them. Older versions reject that directory, so the row ends the
 //! possibility of a rollback.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::future::join_all;
-use latitude_directory::{LEVEL, NodeRecord, key};
+use latitude_directory::{Directory, LEVEL, LEVEL_MIN, NodeRecord, key};
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_types::{Error, Reason};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::cluster::discovery::call_timeout;
 use crate::kv::{Kv, meta};
+
+/// The pause after an attempt to write a missing marker.
+const MARKER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Checks that all these nodes support level `needed` now, and returns the highest level that they all support.
 /// An earlier greeting proves nothing, because the node may have been rolled back since.
@@ -55,6 +61,26 @@ async fn check_node(cluster: &Cluster, node: &NodeRecord, needed: u32) -> Result
 pub(super) async fn enable(kv: &Kv, level: u32, deadline: Instant) -> Result<(), Error> {
     let (marker, value) = key::level_marker(level);
     meta::compare_and_set(kv, &marker, None, value.into(), deadline).await.map(drop)
+}
+
+/// Writes the marker of the lowest level if the directory lacks it, as in the stores of an earlier release.
+///
+/// No request waits for it, so a missing quorum stops nothing. Every node tries, not only the leader of the meta range:
+/// without the marker, a node of 0.6.0 derives other ids for HTTP writes than this one.
+pub(super) async fn mark_lowest_level(kv: Arc<Kv>) {
+    // A founding writes its own marker, before its first keyspace.
+    let lacks_marker = |directory: &Directory| {
+        !directory.has_level_marker() && directory.keyspaces().next().is_some()
+    };
+    loop {
+        kv.cluster.catalog.wait_for(|directory| lacks_marker(directory).then_some(())).await;
+        if let Err(error) =
+            Box::pin(enable(&kv, LEVEL_MIN, Instant::now() + meta::WRITE_WITHIN)).await
+        {
+            tracing::debug!(%error, "cannot write the marker of the feature level yet");
+        }
+        sleep(MARKER_PAUSE).await;
+    }
 }
 
 /// Enables the features if every node supports them, and returns their level. Safe to repeat.

@@ -2,6 +2,8 @@
 
 use clap::Subcommand;
 use latitude_client::Admin;
+use latitude_directory::LEVEL;
+use latitude_types::{Error, Reason};
 use serde_json::json;
 
 use crate::exit::Exit;
@@ -19,6 +21,14 @@ pub(crate) enum UpgradeCommand {
 
 pub(super) async fn finish(admin: &Admin, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let level = admin.finish_upgrade().await?;
+    // A node of the previous release reports its own level as a success.
+    if level < LEVEL {
+        let message = format!(
+            "the cluster stays at feature level {level}, because the node that replied runs an older version: \
+             upgrade it first"
+        );
+        return Err(Error::new(Reason::NotEnabled, message).into());
+    }
     match output.format() {
         Format::Text => output.line(&format!("Feature level {level} is enabled."))?,
         Format::Json => output.json(&json!({ "feature_level": level }))?,
