@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use latitude_types::{Key, KeySpan, NodeId, OperationId, Timestamp};
+use latitude_types::{Key, KeySpan, NodeId, OperationId, Timestamp, WriteTime};
 
 use crate::delta::Delta;
 use crate::meta::Origin;
@@ -238,8 +238,8 @@ impl Overlay {
         id.rivals().any(|ids| self.by_id.range(ids).next().is_some()) && self.of_id(id).is_none()
     }
 
-    /// Whether a delta of this key was born at `birth` or later.
-    pub fn has_write_since(&mut self, key: &Key, birth: Timestamp) -> bool {
+    /// The time of the youngest delta of this key, if it was born at `birth` or later.
+    pub fn youngest_since(&mut self, key: &Key, birth: Timestamp) -> Option<WriteTime> {
         // An origin timestamp is above the birth, so only the newest deltas can match.
         let newest = |held: &Held| held.indexed.max(held.count_up_to(birth))..held.deltas.len();
         if self.by_origin.values().any(|held| newest(held).len() > SEARCHED_MAX) {
@@ -250,8 +250,11 @@ impl Overlay {
             let after = |origin: &NodeId| (*origin, birth)..=(*origin, Timestamp::MAX);
             self.by_origin.keys().flat_map(move |origin| of_key.range(after(origin)))
         });
-        let mut deltas = unindexed.chain(indexed.map(|(_, delta)| delta));
-        deltas.any(|delta| delta.id.birth >= birth && delta.key == *key)
+        let deltas = unindexed.chain(indexed.map(|(_, delta)| delta));
+        deltas
+            .filter(|delta| delta.id.birth >= birth && delta.key == *key)
+            .map(|delta| WriteTime::of_local_write(&delta.id))
+            .max()
     }
 
     /// The origin timestamp of the first delta of an origin.
@@ -397,6 +400,21 @@ mod tests {
         assert_eq!(indexed(&overlay), 0);
         overlay.index();
         assert_eq!(indexed(&overlay), count - 5);
+    }
+
+    #[test]
+    fn a_younger_write_to_a_key_is_found_behind_few_and_behind_many_others() {
+        for others in [3, SEARCHED_MAX as u64 + 3] {
+            let (mut overlay, mut written) = (Overlay::default(), Delta::clone(&delta(2, 20, 7)));
+            written.id.birth = Timestamp(10);
+            overlay.insert(Arc::new(written));
+            (21..21 + others).for_each(|at| assert!(overlay.insert(delta(2, at, 0))));
+            let mut has = |key, birth| {
+                overlay.youngest_since(&Key::new(&[key]).unwrap(), Timestamp(birth)).is_some()
+            };
+            assert_eq!([has(7, 9), has(7, 10), has(7, 11), has(8, 9)], [true, true, false, false]);
+            assert_eq!(overlay.by_key.0.is_empty(), others == 3);
+        }
     }
 
     proptest! {

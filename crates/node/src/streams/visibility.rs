@@ -5,7 +5,7 @@ use latitude_range::{Origin, VisibleDeltas};
 use latitude_streams::MissingDependency;
 use latitude_types::{
     Dependencies, Key, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
-    RoutingKey, Timestamp,
+    RoutingKey, Timestamp, WriteTime,
 };
 
 use super::ownership::Owner;
@@ -77,10 +77,15 @@ impl Streams {
         self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
     }
 
-    /// Whether the range's overlay has a write to this key that was born at `birth` or later.
-    pub(crate) fn holds_write_since(&self, range: RangeId, key: &Key, birth: Timestamp) -> bool {
+    /// The time of the youngest unfolded write to this key, visible or not, if it was born at `birth` or later.
+    pub(crate) fn youngest_write_since(
+        &self,
+        range: RangeId,
+        key: &Key,
+        birth: Timestamp,
+    ) -> Option<WriteTime> {
         let mut state = self.state();
-        state.overlays.get_mut(&range).is_some_and(|overlay| overlay.has_write_since(key, birth))
+        state.overlays.get_mut(&range)?.youngest_since(key, birth)
     }
 
     /// Whether the range's overlay has a write of another request with the client id of a new write.

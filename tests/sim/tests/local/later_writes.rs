@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, Reason, wire};
+use latitude_rpc::pb::peer::Class;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 use rand::RngExt;
@@ -228,6 +229,55 @@ fn a_touch_is_refused_behind_a_put_and_behind_another_touch() {
     });
 }
 
+/// A late copy of the remove would take the add, and a late TTL could only extend the expiry.
+#[test]
+fn a_write_to_another_type_is_refused_behind_a_remove_and_with_a_ttl() {
+    let mut cluster = cluster_of(Layout::coarse(1313));
+    create(&mut cluster, "sets", wire::ValueType::Set);
+    create(&mut cluster, "counters", wire::ValueType::Counter);
+    run_near(&mut cluster, 1, |host| async move {
+        let (key, element) = (Bytes::from("k"), Bytes::from("e"));
+        let remove = wire::SetRemove { key: key.clone(), element: element.clone() };
+        let insert = Operation::SetAdd(wire::SetAdd { key: key.clone(), element });
+        let add = Operation::CounterAdd(wire::CounterAdd { key, amount: 1, ..Default::default() });
+        let steps = [
+            ("sets", Operation::SetRemove(remove), 0, None, false),
+            ("sets", insert, 500, None, true),
+            ("counters", add.clone(), 0, Some(60_000), false),
+            ("counters", add.clone(), 500, None, false),
+            ("counters", add, 500, Some(5_000), true),
+        ];
+        for (client, (keyspace, operation, lag_ms, ttl_ms, is_refused)) in (1..).zip(steps) {
+            let write = flagged(&host, client, lag_ms, operation);
+            let sent =
+                host.send(1, wire::Command { keyspace: keyspace.into(), ttl_ms, ..write }).await;
+            let refusal = sent.err().map(|error| error.reason);
+            ensure!(
+                refusal == is_refused.then_some(Reason::IdBehind),
+                "step {client}: {refusal:?}"
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_causal_put_is_refused_behind_one_that_only_eventual_reads_show() {
+    let mut cluster = cluster_of(Layout::coarse(1314));
+    // n3 gets the put of n2, but not its cause.
+    cluster.partition(1, 3);
+    cluster.delay_lane(2, 3, Class::Raft, 3 * SECOND / 4);
+    run_near(&mut cluster, 2, |host| async move {
+        let token =
+            host.send(1, command(KEYSPACE, Level::Causal, put(KEYS[1], "cause"))).await?.token;
+        host.send(2, wire::Command { token, ..flagged(&host, 1, 0, put(KEYS[0], "old")) }).await?;
+        while get_at(&host, 3, Level::Eventual, KEYS[0], &[]).await?.0.is_none() {}
+        let later = host.send(3, flagged(&host, 2, 2_000, put(KEYS[0], "new"))).await;
+        ensure!(later.is_err_and(|error| error.reason == Reason::IdBehind));
+        Ok(())
+    });
+}
+
 /// The node without a replica makes the id, by a clock that is behind the write which the replica has.
 #[test]
 fn a_node_that_forwards_a_write_without_an_id_replaces_its_own() {
@@ -236,7 +286,7 @@ fn a_node_that_forwards_a_write_without_an_id_replaces_its_own() {
     cluster.run_for(10 * SECOND).unwrap();
     for node in 1..=3 {
         // The gateway misses the clocks in the pings of the replicas.
-        cluster.delay_lane(node, gateway, latitude_rpc::pb::peer::Class::Heartbeat, SECOND / 2);
+        cluster.delay_lane(node, gateway, Class::Heartbeat, SECOND / 2);
     }
     run_near(&mut cluster, 1, |host| async move {
         for (client, key) in (1..).zip(KEYS) {

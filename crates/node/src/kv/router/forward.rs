@@ -70,7 +70,7 @@ impl<'a> Attempts<'a> {
                 reply = self.late_success() => return Some(Ok(reply)),
                 answer = timeout_at(deadline.min(check_at), &mut attempt) => {
                     if let Ok(answer) = answer {
-                        return Some(on_answer(cluster, target, answer).await);
+                        return Some(on_answer(cluster, target, answer, search.is_write()).await);
                     }
                 }
             }
@@ -140,23 +140,29 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Decodes the answer that a step has waited for. After `ID_BEHIND`, the next id gets its birth from this node's clock,
-/// which must then be above the write that the replica has.
+/// Decodes the answer that a step has waited for. The births of later ids come from this node's clock, so it must pass
+/// the write that the replica has accepted, or the one behind which it has refused.
 async fn on_answer(
     cluster: &Cluster,
     target: NodeId,
     answer: Result<Bytes, Error>,
+    is_write: bool,
 ) -> Result<v1::Reply, Error> {
+    let admit = |clock| Box::pin(cluster.host.clock.admit(Timestamp(clock)));
     let result = decode(cluster, target, answer.clone());
-    if result.as_ref().is_err_and(|error| error.reason == Reason::IdBehind)
-        && let Ok(refusal) = v1::Reply::decode(answer?)
-    {
-        let merged = Box::pin(cluster.host.clock.admit(Timestamp(refusal.clock))).await;
-        merged.map_err(|_| {
-            let message =
-                format!("the clock of {target} is too far ahead of this node's: try another node");
-            Error::new(Reason::ClockUnsynced, message)
-        })?;
+    match &result {
+        // A success must not wait or fail. Pings carry the clock too, only later.
+        Ok(reply) if is_write => drop(admit(reply.clock).now_or_never()),
+        Err(error) if error.reason == Reason::IdBehind => {
+            let clock = v1::Reply::decode(answer?).map_or(0, |refusal| refusal.clock);
+            admit(clock).await.map_err(|_| {
+                let message = format!(
+                    "the clock of {target} is too far ahead of this node's: try another node"
+                );
+                Error::new(Reason::ClockUnsynced, message)
+            })?;
+        }
+        _ => {}
     }
     result
 }

@@ -16,7 +16,7 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
-use self::order::Check;
+use self::order::{Check, LocalWrite};
 use super::{Accepted, result_of};
 use crate::host::clock::with_deadline;
 use crate::kv::disk::Pass;
@@ -88,7 +88,7 @@ impl Serving<'_> {
             // B12).
             self.wait_for_deps().await?;
         } else if self.removes_local_state(op, !context.is_empty())
-            || Check::of(request) == Check::Row
+            || Check::of(request) == Check::Row && !request.id_replaceable
         {
             // An eventual write has no dependencies, but it must remove or follow its session's earlier writes
             // (docs/spec.md, session rule 4).
@@ -255,7 +255,7 @@ impl Serving<'_> {
             && self.handle.record.value_type == ValueType::Register
             // The bounds omit touches.
             && (matches!(op, Op::Touch(_))
-                || self.kv.streams.holds_write_since(self.handle.id(), key, id.birth))
+                || self.kv.streams.youngest_write_since(self.handle.id(), key, id.birth).is_some())
     }
 
     fn read_state(
@@ -277,6 +277,11 @@ impl Serving<'_> {
         // Check the overlay before the base: a delta that leaves the overlay is in the base by then.
         let in_overlay = kv.streams.holds(handle.id(), id);
         let has_unfolded_rival = kv.streams.holds_rival(handle.id(), id);
+        let check = Check::of(request);
+        // Eventual reads show the deltas that a causal view omits.
+        let unfolded = (check != Check::Nothing)
+            .then(|| kv.streams.youngest_write_since(handle.id(), key, id.birth))
+            .flatten();
         let snapshot = self.base(pass);
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
@@ -315,8 +320,9 @@ impl Serving<'_> {
         };
         let is_known = in_base || in_overlay;
         // A retry of an accepted write must succeed like the original.
-        let check = if is_known { Check::Nothing } else { Check::of(request) };
-        seen.as_ref().map_or(Ok(()), |row| check.against_row(id, op, value_type, row))?;
+        let check = if is_known { Check::Nothing } else { check };
+        let write = LocalWrite { id, op, value_type, has_ttl: request.operation.ttl().is_some() };
+        check.against_row(write, seen.as_ref(), unfolded)?;
         let seen = seen.map(ValueRow::into_state).unwrap_or_default();
         // A fold may hide the known copy from the streams, which then store this list too.
         let no_copy_up_to = if is_known { Timestamp::ZERO } else { held_up_to };

@@ -22,17 +22,26 @@ use crate::kv::request::Request;
 pub(in crate::kv::write) enum Check {
     /// None. The node has made the id, or another attempt may have taken effect.
     Nothing,
-    /// Those that would defeat it.
+    /// Those that would replace its value.
     Defeat,
-    /// Any write to its row. The session has made a write after this id, and a late copy of a remove would take an
-    /// element with that id.
+    /// Any write to its row. A late copy of a younger remove would take the element that this write adds, and its TTL
+    /// could only extend the expiry.
     Row,
+}
+
+/// A local write that the node does not know yet.
+#[derive(Clone, Copy)]
+pub(super) struct LocalWrite<'a> {
+    pub(super) id: &'a OperationId,
+    pub(super) op: &'a Op,
+    pub(super) value_type: ValueType,
+    pub(super) has_ttl: bool,
 }
 
 impl Check {
     pub(in crate::kv::write) fn of(request: &Request) -> Self {
         match request.id {
-            _ if request.id_replaceable => Self::Defeat,
+            _ if request.id_replaceable => Self::Row,
             Some(write) if write.id.tag().is_some() => {
                 request.session.as_ref().map_or(Self::Nothing, |of| Self::of_key(&write.id, of))
             }
@@ -54,24 +63,24 @@ impl Check {
         }
     }
 
-    /// Checks a write against the row that this node shows.
+    /// Checks a write against the row that this node shows, and the youngest unfolded write to that row.
     pub(super) fn against_row(
         self,
-        id: &OperationId,
-        op: &Op,
-        value_type: ValueType,
-        row: &ValueRow,
+        LocalWrite { id, op, value_type, has_ttl }: LocalWrite<'_>,
+        row: Option<&ValueRow>,
+        unfolded: Option<WriteTime>,
     ) -> Result<(), Error> {
-        let rival = match (self, value_type) {
-            // The order of adds does not matter.
-            (Self::Nothing, _) | (_, ValueType::Counter) => None,
-            (_, ValueType::Register) if matches!(op, Op::Touch(_)) => {
-                row.touched().max(Some(row.version))
-            }
-            (Self::Row, _) | (_, ValueType::Register) => Some(row.version),
-            (Self::Defeat, _) => youngest_of_fields(op, row),
+        let covers_row = match value_type {
+            ValueType::Register => true,
+            // The order of adds matters only for the expiry.
+            ValueType::Counter => self == Self::Row && has_ttl,
+            _ => self == Self::Row,
         };
-        rival.map_or(Ok(()), |rival| self.against(id, rival))
+        let touched = row.and_then(ValueRow::touched).filter(|_| matches!(op, Op::Touch(_)));
+        let of_row = row.map(|row| row.version).max(touched).max(unfolded).filter(|_| covers_row);
+        // The youngest write to the row may be the client's own, to another field.
+        let of_fields = row.and_then(|row| youngest_of_fields(op, row));
+        of_row.into_iter().chain(of_fields).try_for_each(|rival| self.against(id, rival))
     }
 
     /// Checks a remove that would leave a younger element. A new id takes that element without another origin, so also
@@ -109,7 +118,7 @@ fn youngest_of_fields(op: &Op, row: &ValueRow) -> Option<WriteTime> {
 }
 
 fn id_behind() -> Error {
-    let message = "the key has a write that is younger than the id of this one, and would defeat it: send it again \
-                   with a new id or `Idempotency-Key`";
+    let message = "the key has a write that is younger than the id of this one. If no earlier attempt can have taken \
+                   effect, send it again with a new id or `Idempotency-Key`";
     Error::new(Reason::IdBehind, message)
 }
