@@ -29,6 +29,17 @@ for _ in range(500):
     assert session.execute(compare_and_set=claim, id=session.new_id()).compare_and_set.applied
 ";
 
+/// The second client's births are a second behind the node's clock.
+const LATER_WRITE: &str = "
+import sys
+from client import Session, pb, types
+first, second = Session(sys.argv[1]), Session(sys.argv[1])
+second.clock -= 1000 << 22
+for session, value in (first, b'old'), (second, b'new'):
+    session.write(put=pb.Put(key=b'later', value=value), level=types.LEVEL_CAUSAL)
+assert second.execute(get=pb.Get(key=b'later')).get.value == b'new'
+";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> {
     let dir = RunDir::new("grpc")?;
@@ -69,6 +80,10 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
             ensure!(after.contains(&sentence), "{store}: the page does not say: {sentence}");
         }
         run_python(&["-c", MANY_WRITES]).await?;
+        // After an unknown outcome, the id must stay.
+        if flags.is_empty() {
+            run_python(&["-c", LATER_WRITE]).await?;
+        }
         node.stop().await?;
     }
     dir.discard();
