@@ -143,7 +143,8 @@ fn writes_at(cluster: &mut Cluster, node: u32) {
 
 fn restart(cluster: &mut Cluster, nodes: &[u32]) {
     nodes.iter().for_each(|node| cluster.crash(*node, Crash::PowerLost));
-    cluster.run_for(Duration::from_secs(1)).unwrap();
+    // A node that is alone resumes at its clock's bound, which is up to 3 s ahead at the crash.
+    cluster.run_for(Duration::from_secs(2)).unwrap();
     nodes.iter().for_each(|node| cluster.restart(*node));
     cluster.run_for(Duration::from_secs(8)).unwrap();
 }

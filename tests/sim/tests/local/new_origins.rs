@@ -286,7 +286,7 @@ fn the_writes_of_an_origin_become_visible_while_it_does_not_know_of_an_admission
 }
 
 #[test]
-fn a_missing_write_of_a_new_origin_blocks_only_its_range() {
+fn a_missing_write_of_a_new_origin_blocks_only_its_session() {
     let element = || Bytes::from("element");
     let add = |range| {
         Operation::SetAdd(wire::SetAdd { key: first_key(range).into(), element: element() })
@@ -297,16 +297,14 @@ fn a_missing_write_of_a_new_origin_blocks_only_its_range() {
     let mut moving = Move::prepare(wire::ValueType::Set);
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
-    for node in [OLD, LEADER] {
-        moving.cluster.partition(NEW, node);
-    }
+    moving.cluster.isolate(NEW);
     let token = moving.send(NEW, add(MOVED), &Bytes::new()).unwrap();
     moving.admit_at_reader_in_a_cut(DELIVERY);
     for blocked in [get(MOVED), remove(MOVED), add(MOVED)] {
         assert_eq!(moving.send(READER, blocked, &token), Err(Reason::ReplicaBehind));
     }
-    for served in [add(SHARED), get(SHARED), remove(SHARED)] {
-        moving.send(READER, served, &token).unwrap();
+    for served in [add(SHARED), get(SHARED), remove(SHARED), get(MOVED)] {
+        moving.send(READER, served, &Bytes::new()).unwrap();
     }
     moving.cluster.heal();
     moving.cluster.run_for(Duration::from_secs(10)).unwrap();
@@ -321,9 +319,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
     let (mut moving, new_session) = (Move::prepare(wire::ValueType::Set), Bytes::new());
     moving.admit_without(READER);
     moving.run_until_admitted_at(NEW);
-    for node in [OLD, LEADER] {
-        moving.cluster.partition(NEW, node);
-    }
+    moving.cluster.isolate(NEW);
     moving.send(NEW, add("cause"), &new_session).unwrap();
     moving.admit_at_reader_in_a_cut(DELIVERY);
     let token = moving.send(NEW, get(MOVED), &new_session).unwrap();
