@@ -184,6 +184,7 @@ impl Failure {
             // These errors already contain their remedy.
             Reason::Unreachable if error.message.contains("of the join list") => return None,
             Reason::Unreachable if error.message.contains("damaged table") => return None,
+            Reason::Unreachable if error.message.contains("has an empty store") => return None,
             Reason::Unreachable if is_about_tls(&error.message) => return None,
             Reason::Unreachable => {
                 "check that a node is running at that address; choose another with --to, or start one with `latitude \
