@@ -50,6 +50,7 @@ impl Tunnel {
             node: from.node,
             store_id: from.store_id.clone(),
             to_node: relay,
+            feature_level: 10,
             ..Greeting::default()
         };
         let (requests, unsent) = unbounded();
