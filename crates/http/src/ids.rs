@@ -17,6 +17,7 @@
 //!
 //! An origin may not know the first attempt of a local write yet, so it cannot refuse a resent part of a batch. With an
 //! `id2` key, the writes to each row therefore count as a request of their own, and a part gets its first ids.
+//! A part must not divide those writes, so a response never asks to retry only some of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -103,6 +104,43 @@ fn local_row(write: &v1::Command) -> Option<Vec<u8>> {
     }
     let keyspace = format!("\0{}\0", keyspace_of(write));
     Some([keyspace.as_bytes(), &operation.first_key()?[..]].concat())
+}
+
+/// Reports all local writes to a row as unknown, if one of them needs a retry and another has ended differently.
+///
+/// A client may resend just the writes that need it. Some of a row's writes would get new ids, and could apply twice.
+pub fn keep_rows_whole(commands: &[v1::Command], replies: &mut [v1::Reply]) {
+    let mut rows: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (command, reply) in commands.iter().zip(replies) {
+        if let Some(row) = command.id.as_ref().and_then(|_| local_row(command)) {
+            rows.entry(row).or_default().push(reply);
+        }
+    }
+    for writes in rows.into_values() {
+        let Some((status, cause)) = writes.iter().find_map(|reply| retry_of(reply)) else {
+            continue;
+        };
+        if writes.iter().all(|reply| retry_of(reply).is_some_and(|(other, _)| other == status)) {
+            continue;
+        }
+        let message = format!(
+            "not all writes to this key are done: send all of them again, with the same \
+             `Idempotency-Key`. If they are many, raise `timeout`. One failed with: {}",
+            cause.message
+        );
+        let error = v1::Error { message, outcome: v1::Outcome::Unknown as i32, ..cause.clone() };
+        for reply in writes {
+            reply.result = Some(v1::reply::Result::Error(error.clone()));
+            reply.receipt = None;
+        }
+    }
+}
+
+/// The status and the error of a reply that asks for a retry.
+fn retry_of(reply: &v1::Reply) -> Option<(StatusCode, &v1::Error)> {
+    let Some(v1::reply::Result::Error(error)) = &reply.result else { return None };
+    let (status, _) = response::failure(error);
+    (status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS).then_some((status, error))
 }
 
 /// Keeps a write with a key of the client's own in the log.

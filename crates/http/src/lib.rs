@@ -26,7 +26,7 @@ mod tests;
 pub use chunks::Chunks;
 pub use events::EventStream;
 pub use guard::{HEAD_LEN_MAX, check_head, check_local};
-pub use ids::{RecentKeys, issue_key};
+pub use ids::{RecentKeys, issue_key, keep_rows_whole};
 pub use json::receipt;
 use latitude_types::{Error, Reason};
 pub use request::Call;

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use latitude_range::{IdTable, Lookup, StoredResult, WriteResult};
+use latitude_rpc::error_to_pb;
 use latitude_rpc::pb::v1;
-use latitude_types::{ClientId, OperationId, OperationKind, Timestamp};
+use latitude_types::{ClientId, Error, OperationId, OperationKind, Reason, Timestamp};
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::{KEY, POST, head};
-use crate::Call;
+use crate::{Call, keep_rows_whole, response};
 
 const ISSUED: &str = "id2-7-0123456789abcdef";
 
@@ -18,12 +19,17 @@ fn ids(counters: &[usize], key: &str) -> Vec<OperationId> {
     ids_at("batch", counters, key)
 }
 
-fn ids_at(path: &str, counters: &[usize], key: &str) -> Vec<OperationId> {
+fn batch(path: &str, counters: &[usize], key: &str) -> Vec<v1::Command> {
     let adds: Vec<_> =
         counters.iter().map(|counter| json!({ "key": counter.to_string(), "add": 1 })).collect();
     let head = head(&format!("{}\nidempotency-key: {key}", POST.replace("kv/a/k", path)));
     let call = Call::parse(&head, json!({ "operations": adds }).to_string().into(), "");
     let Ok(Call::Commands(commands, _)) = call else { panic!("{call:?}") };
+    commands
+}
+
+fn ids_at(path: &str, counters: &[usize], key: &str) -> Vec<OperationId> {
+    let commands = batch(path, counters, key);
     let convert = |id: v1::OperationId| OperationId {
         birth: Timestamp(id.birth),
         client: ClientId(id.client[..].try_into().unwrap()),
@@ -147,4 +153,38 @@ fn quotes_are_not_part_of_a_key() {
     for key in [KEY, "id-7-0123456789abcdef"] {
         assert_eq!(ids(&[0], key), ids(&[0], &format!("\"{key}\"")));
     }
+}
+
+/// The statuses of a batch whose writes have ended with these errors.
+fn statuses(level: &str, writes: &[(usize, Option<Error>)]) -> Vec<u16> {
+    let counters: Vec<_> = writes.iter().map(|(counter, _)| *counter).collect();
+    let reply = |error: Option<&Error>| v1::Reply {
+        result: error.map(|error| v1::reply::Result::Error(error_to_pb(error))),
+        ..Default::default()
+    };
+    let mut replies: Vec<_> = writes.iter().map(|(_, error)| reply(error.as_ref())).collect();
+    keep_rows_whole(&batch(&format!("batch?level={level}"), &counters, ISSUED), &mut replies);
+    let status = |reply: &v1::Reply| match &reply.result {
+        Some(v1::reply::Result::Error(error)) => response::failure(error).0.as_u16(),
+        _ => 200,
+    };
+    replies.iter().map(status).collect()
+}
+
+#[test]
+fn a_response_asks_to_retry_all_local_writes_to_a_row_or_none() {
+    let shed = || Some(Error::new(Reason::RateLimited, ""));
+    let invalid = || Some(Error::new(Reason::ArgumentInvalid, ""));
+    let unknown = || Some(Error::unknown(Reason::DeadlineExceeded, ""));
+    for (first, second, expected) in [
+        (None, shed(), [504, 200, 504]),
+        (unknown(), None, [504, 200, 504]),
+        (unknown(), shed(), [504, 200, 504]),
+        (invalid(), shed(), [504, 200, 504]),
+        (shed(), shed(), [429, 200, 429]),
+        (invalid(), None, [400, 200, 200]),
+    ] {
+        assert_eq!(statuses("causal", &[(0, first), (1, None), (0, second)]), expected);
+    }
+    assert_eq!(statuses("strict", &[(0, None), (0, shed())]), [200, 429]);
 }
