@@ -2,7 +2,8 @@
 
 use anyhow::{Result, ensure};
 use latitude_client::wire::{self, ValueType, command::Operation};
-use latitude_tests::fixture::RunDir;
+use latitude_testbed::EU;
+use latitude_tests::fixture::{RunDir, TIMEOUT};
 use latitude_tests::raw::{self, Raw};
 use latitude_tests::{Fixture, eventually};
 use serde_json::json;
@@ -91,6 +92,67 @@ async fn a_batch_with_more_writes_than_slots_completes() -> Result<()> {
     }
     node.stop().await?;
     dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_resends_only_the_failed_writes_of_a_row_counts_each_once() -> Result<()> {
+    let dir = RunDir::new("http-divided")?;
+    let (node, api) = single(&dir, &["--max-requests-in-flight", "64"]).await?;
+    let adds = vec![json!({ "keyspace": "counter", "key": "k", "add": 1 }); 1024];
+    let key = api.new_key().await?;
+    // The time is enough for some waves of the shed writes, but not for all.
+    let line = format!("POST /batch?level=causal&timeout=100ms {}", json!({ "operations": adds }));
+    let body = api.expect(200, &line, &[("idempotency-key", &key)]).await?.json();
+    let results = body["results"].as_array().into_iter().flatten();
+    let failed = results.filter(|result| result["status"] != 200).count();
+    ensure!(failed == 0 || failed == 1024, "{failed} writes are to be resent");
+    ensure!(api.batch("causal", &adds, &key).await? == [200; 1024]);
+    ensure!(api.json("GET /kv/counter/k?level=eventual").await?["value"] == 1024);
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_put_wins_through_a_node_whose_clock_is_behind_the_replica() -> Result<()> {
+    let fixture = Fixture::start("http-behind", |builder| builder.without_wan()).await?;
+    fixture.cluster().node(0).restart_with(&["--clock-skew-ms", "150"], TIMEOUT).await?;
+    fixture.live().await?;
+    let request = wire::CreateKeyspaceRequest {
+        name: "near".into(),
+        place: vec![wire::RegionReplicas { region: EU.into(), replicas: 1 }],
+        ..Default::default()
+    };
+    fixture.client(EU).admin().create_keyspace(request).await?;
+    let (replica, gateway) = (Api::new(&fixture, 0, None)?, Api::new(&fixture, 1, None)?);
+    let later_put_wins = async |row: &str, first: &Api, has_key: bool| {
+        let line = |value| format!("PUT /kv/near/{row}?level=causal {value}");
+        // In this time, the replica's clock passes all that it has told the gateway.
+        tokio::time::sleep(std::time::Duration::from_millis(40)).await;
+        first.json(&line("old")).await?;
+        let key = gateway.new_key().await?;
+        let headers = [("idempotency-key", key.as_str())];
+        gateway.expect(200, &line("new"), &headers[..usize::from(has_key)]).await?;
+        let read = replica.expect(200, &format!("GET /kv/near/{row}?level=eventual"), &[]).await?;
+        ensure!(read.body == "new", "{row}: {read:?}");
+        Ok(())
+    };
+    eventually("the gateway has measured the replica's clock", async || {
+        let address = fixture.cluster().node(1).address().to_string();
+        let status = fixture.client(EU).status_of(&address).await?;
+        ensure!(status.nodes.iter().any(|peer| peer.clock_offset_ms >= 148), "{:?}", status.nodes);
+        gateway.json("PUT /kv/near/first?level=causal v").await
+    })
+    .await?;
+    for round in 0..5 {
+        for (name, first) in [("replica", &replica), ("gateway", &gateway)] {
+            for has_key in [true, false] {
+                later_put_wins(&format!("{name}-{has_key}-{round}"), first, has_key).await?;
+            }
+        }
+    }
+    fixture.passed();
     Ok(())
 }
 

@@ -181,6 +181,7 @@ impl HttpApi {
         let random: u16 = host.random.lock().random();
         let run_writes = |writes| async move { run(writes).await.0 };
         shed_writes::repeat(&commands, &mut replies, give_up, random.into(), run_writes).await;
+        latitude_http::keep_rows_whole(&commands, &mut replies);
         (replies, held)
     }
 
@@ -199,6 +200,10 @@ impl HttpApi {
         if cluster.peers.is_unsynced() {
             let message = "this node's clock differs from those of most nodes: try another node";
             return Err(Error::new(Reason::ClockUnsynced, message));
+        }
+        // The write may be forwarded to a replica whose clock is ahead, and an HTTP client cannot replace its birth.
+        if let Some(time) = cluster.peers.time_of_fastest() {
+            host.clock.merge(time).await?;
         }
         let (joined, _) = execute(gateway, principal, join, connection.unsent().hold(0)).await;
         let has_ids_by_row = cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use latitude_clock::CheckedBy;
-use latitude_types::NodeId;
+use latitude_types::{NodeId, Timestamp};
 use tokio::time::Instant;
 
 use super::Peers;
@@ -16,6 +16,19 @@ impl Peers {
     pub(crate) fn clock_offset_ms(&self, node: NodeId) -> i64 {
         let offsets = self.inner.offsets.lock();
         offsets.offset(node).map_or(0, |offset| offset.ahead_us / 1000)
+    }
+
+    /// The next millisecond of the fastest peer's clock, as far as the measurements prove its lead. A peer that is
+    /// too far ahead does not count.
+    pub(crate) fn time_of_fastest(&self) -> Option<Timestamp> {
+        let clock = self.inner.host.clock.hybrid();
+        let limit_us = clock.max_offset().as_micros() as u64 / 2;
+        let offsets = self.inner.offsets.lock();
+        let leads_us = offsets.offsets().map(|(_, offset)| {
+            u64::try_from(offset.ahead_us).unwrap_or(0).saturating_sub(offset.uncertainty_us)
+        });
+        let lead_us = leads_us.filter(|lead_us| *lead_us <= limit_us).max()?;
+        Some(Timestamp::from_unix_ms((clock.physical_us() + lead_us).div_ceil(1000)))
     }
 
     /// Whether this node's clock disagrees with the majority, or did so recently. A clock that is drifting
