@@ -32,6 +32,10 @@ pub(crate) const CLAIM: u16 = 23;
 pub(crate) const SPAN_REPORT: u16 = 24;
 /// In an operation with adds: apply must keep their sums within 64 bits. It has no body.
 pub(crate) const SUM_LIMIT: u16 = 25;
+/// In an operation on a lock: apply must store [`RENEWED`]. It has no body.
+pub(crate) const TIMED_LOCK: u16 = 26;
+/// In the row of a lock: the timestamp of the entry that last took or renewed it, as 8 big-endian bytes.
+pub(crate) const RENEWED: u16 = 27;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -91,7 +95,7 @@ impl Extension {
         Self::of_number(CHANGED, time.0)
     }
 
-    fn of_number(kind: u16, number: u64) -> Self {
+    pub(crate) fn of_number(kind: u16, number: u64) -> Self {
         Self { kind, body: Bytes::copy_from_slice(&number.to_be_bytes()) }
     }
 
@@ -113,7 +117,7 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
-        } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT | SUM_LIMIT)
+        } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT | SUM_LIMIT | TIMED_LOCK)
             && extension.number().is_none()
         {
             let message = format!("its extension {kind} does not have 8 bytes");

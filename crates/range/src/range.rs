@@ -137,6 +137,7 @@ impl Range {
             extension::CLAIM,
             extension::SPAN_REPORT,
             extension::SUM_LIMIT,
+            extension::TIMED_LOCK,
         ];
         let is_known =
             |of: &Operation| extension::check("operation", &of.extensions, &known).is_ok();

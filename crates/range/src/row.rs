@@ -55,7 +55,11 @@ impl ValueRow {
         counts::DECODED.set(counts::DECODED.get() + 1);
         let what = "value row";
         let row: Self = codec::decode(what, VERSION, bytes)?;
-        extension::check(what, &row.extensions, &[extension::EXPIRY, extension::TOUCHED])?;
+        extension::check(
+            what,
+            &row.extensions,
+            &[extension::EXPIRY, extension::TOUCHED, extension::RENEWED],
+        )?;
         Ok(row)
     }
 

@@ -34,7 +34,6 @@ use self::turn::expire_in_turn;
 use super::{Kv, quorum};
 use crate::kv::deadlines::Wait;
 use crate::replica::handle::Replica;
-use crate::replica::renewal_times::can_have_locks;
 
 /// The shortest and the longest pause between two passes over new hints. Small entries delay other writes least.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
@@ -180,15 +179,11 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
         let (of_thread, from) = (kv.clone(), rest.clone());
         let examine = move || {
             let (kv, directory) = (&of_thread, of_thread.cluster.catalog.current());
-            let replica =
-                |keyspace, key: &Key| kv.replicas.get(directory.range_of(keyspace, key)?.id);
-            let leads = |keyspace, key: &Key| replica(keyspace, key).is_some_and(|it| it.leads());
-            let has_jumped = !kv.host.clock.hybrid().jumps().is_empty();
-            let applied = |keyspace, key: &Key| {
-                let handle = has_jumped.then(|| replica(keyspace, key))??;
-                can_have_locks(&handle.record).then(|| handle.group.applied_position().1.time)
+            let leads = |keyspace, key: &Key| {
+                let range = directory.range_of(keyspace, key);
+                range.and_then(|range| kv.replicas.get(range.id)).is_some_and(|it| it.leads())
             };
-            hints::examine(&*kv.host.engine, from, last, Budget { rows, followed }, leads, applied)
+            hints::examine(&*kv.host.engine, from, last, Budget { rows, followed }, leads)
         };
         let chunk = offload(&*kv.host.engine, Lane::Background, examine).await;
         let chunk = match chunk {

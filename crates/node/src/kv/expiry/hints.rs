@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use super::orphans::Orphans;
 use crate::kv::Kv;
-use crate::replica::renewal_times::RenewalTime;
 
 /// The most bytes of rows in one chunk. The entry that expires them reads them again.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
@@ -59,15 +58,13 @@ pub(super) struct Chunk {
 }
 
 /// Examines the first hints of a span, up to the time `last`. Replaces the hint of a key that has another expiry
-/// now, and deletes that of a key without one. `applied` returns the last entry of a key's replica, if the key needs a
-/// [`RenewalTime`].
+/// now, and deletes that of a key without one.
 pub(super) fn examine(
     engine: &dyn Engine,
     hints: Span,
     last: Timestamp,
     Budget { rows, followed }: Budget,
     leads: impl Fn(KeyspaceId, &Key) -> bool,
-    applied: impl Fn(KeyspaceId, &Key) -> Option<Timestamp>,
 ) -> Result<Chunk> {
     let mut chunk = Chunk {
         due: Vec::new(),
@@ -79,7 +76,7 @@ pub(super) fn examine(
     };
     let mut batch = Batch::new();
     for (count, found) in engine.scan(Column::Node, hints.scan()).enumerate() {
-        let (hint, value) = found?;
+        let (hint, _) = found?;
         let (expires, keyspace, key) =
             key::node::decode_expiry(&hint).ok_or("a hint has an unknown format")?;
         let is_full = chunk.rows == rows || chunk.bytes >= CHUNK_BYTES_MAX;
@@ -93,7 +90,6 @@ pub(super) fn examine(
             continue;
         }
         chunk.rows += 1;
-        let applied = applied(keyspace, &key);
         let row = engine.get(Column::Base, &key::base::value_key(keyspace, &key));
         chunk.bytes += ROW_LEN + row.iter().flatten().map(Bytes::len).sum::<usize>();
         let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
@@ -109,11 +105,7 @@ pub(super) fn examine(
         }
         batch.delete(Column::Node, hint.to_vec());
         if let Some(expires) = expires_now {
-            let hint = key::node::expiry(expires, keyspace, &key);
-            let renewal = applied.map(|applied| {
-                RenewalTime::read(engine, &hint).replacing(RenewalTime::decode(&value), applied)
-            });
-            batch.put(Column::Node, hint, renewal.map(RenewalTime::encode).unwrap_or_default());
+            batch.put(Column::Node, key::node::expiry(expires, keyspace, &key), Bytes::new());
             chunk.first_written = chunk.first_written.min(expires);
         }
     }
@@ -212,7 +204,7 @@ mod tests {
         }
         engine.write(batch).unwrap();
         let all = || key::node::expiries_from(at);
-        let chunk = examine(&engine, all(), at, budget, |_, _| leads, |_, _| None).unwrap();
+        let chunk = examine(&engine, all(), at, budget, |_, _| leads).unwrap();
         (chunk, engine.scan(Column::Node, all().scan()).count())
     }
 
