@@ -92,7 +92,8 @@ pub enum Body {
     Split(Split),
     /// Kind [`EntryKind::Expire`]: removes those of these keys that are due.
     Expire(Expire),
-    /// Kind [`EntryKind::RaiseRules`]: later entries are applied by at least this version of the rules.
+    /// Kind [`EntryKind::RaiseRules`]: later entries are applied by at least this version of the rules. It may
+    /// have the bit [`LIVES_RULES`](crate::LIVES_RULES).
     RaiseRules(u32),
     /// Kind [`EntryKind::ReplaceDeps`]: later folds [replace dependencies](crate::Rules::folds_replace_deps). It also
     /// raises the range to [`LOSING_FOLDS_RULES`](crate::LOSING_FOLDS_RULES), so that only winners change a register.

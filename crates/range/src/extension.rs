@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
+use crate::lives::Head;
 use crate::span_report::SpanReport;
 use crate::step::Step;
 
@@ -36,6 +37,8 @@ pub(crate) const SUM_LIMIT: u16 = 25;
 pub(crate) const TIMED_LOCK: u16 = 26;
 /// In the row of a lock: the timestamp of the entry that last took or renewed it, as 8 big-endian bytes.
 pub(crate) const RENEWED: u16 = 27;
+/// In the row of any type but a register: the start of its [life](crate::lives), and its hidden lives.
+pub(crate) const LIVES: u16 = 28;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -117,6 +120,8 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
+        } else if kind == LIVES {
+            Head::decode(&extension.body)?;
         } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT | SUM_LIMIT | TIMED_LOCK)
             && extension.number().is_none()
         {

@@ -23,7 +23,7 @@
 //! | local writes | `overlay`, `fold`, `version_bounds` |
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
-//! | TTLs and the locks of clients | `expiry`, `touch`, `lock` |
+//! | TTLs and the locks of clients | `expiry`, `lives`, `touch`, `lock` |
 //! | reads and watches | `reader`, `decoder`, `query`, `history`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
 //! | the size limit of a keyspace | `growth` |
@@ -52,6 +52,7 @@ mod ids;
 mod image;
 mod injected;
 mod key_locks;
+mod lives;
 mod lock;
 mod merge;
 mod meta;
@@ -93,7 +94,7 @@ pub use delta::Delta;
 pub use entry::{
     Accesses, Admission, Body, Entry, EntryKind, Operation, Segment, SegmentDelta, Write,
 };
-pub use expiry::EXPIRE_KEYS_MAX;
+pub use expiry::{EXPIRE_KEYS_MAX, HIDDEN_HINT};
 pub use extension::Extension;
 pub use feed::ChangePage;
 pub use fold::{FoldCursor, capped, has_folded};
@@ -108,7 +109,8 @@ pub use latitude_crdt::{
     Touched, Traits, Value, ValueType, saturated,
 };
 pub use meta::{
-    LOCKS_RULES, LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta, Rules,
+    LIVES_RULES, LOCKS_RULES, LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta,
+    Rules,
 };
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};

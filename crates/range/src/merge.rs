@@ -18,9 +18,10 @@ use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
 use crate::injected;
+use crate::lives::Lives;
 use crate::meta::{LOSING_FOLDS_RULES, RangeMeta, Rules};
 use crate::result::{ApplyError, Refusal, WriteResult};
-use crate::row::{FOLDED, ValueRow};
+use crate::row::{FINISHED, FOLDED, ValueRow};
 use crate::staged::Staged;
 
 /// The log position of a merge, and the keyspace and type of its value.
@@ -32,6 +33,8 @@ pub(crate) struct MergeContext {
     pub(crate) rules: Rules,
     /// The time of the latest tombstone that a sweep has dropped.
     pub(crate) swept: Timestamp,
+    /// The base has the local writes of all origins up to this time.
+    pub(crate) folded: Timestamp,
     pub(crate) at: WritePosition,
     /// Whether the operation has a [sum limit](crate::Extension::sum_limit). A fold or a Finish never has one.
     pub(crate) limits_sums: bool,
@@ -103,7 +106,16 @@ impl MergeContext {
     pub(crate) fn new(meta: &RangeMeta, commit_ts: CommitTimestamp, ordinal: u32) -> Self {
         let RangeMeta { keyspace, value_type, rules, gc_commit_ts, .. } = *meta;
         let at = WritePosition { commit_ts, ordinal };
-        Self { keyspace, value_type, rules, swept: gc_commit_ts.time, at, limits_sums: false }
+        let folded = meta.folded_by_all(&[]);
+        Self {
+            keyspace,
+            value_type,
+            rules,
+            swept: gc_commit_ts.time,
+            folded,
+            at,
+            limits_sums: false,
+        }
     }
 
     /// Applies a log write whose id is new and whose key is in a range with this span.
@@ -234,7 +246,11 @@ impl MergeContext {
         if !staged.keeps_open(self.value_type) {
             return Ok(self.current(key, staged)?.map(Cow::Owned));
         }
-        Ok(staged.open(&key::base::value_key(self.keyspace, key))?.map(Cow::Borrowed))
+        let row_key = key::base::value_key(self.keyspace, key);
+        if staged.open(&row_key)?.is_some_and(|row| self.is_due(row)) {
+            self.current(key, staged)?;
+        }
+        Ok(staged.open(&row_key)?.map(Cow::Borrowed))
     }
 
     /// A local write was already accepted, so it is folded in any case.
@@ -291,6 +307,9 @@ impl MergeContext {
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
         let mut target = Target { key, row_key, is_readable: true };
+        if self.has_lives() {
+            return self.merge_into_life(target, write, ttl_ms, deps, cause, staged);
+        }
         let loaded = match staged.keeps_open(self.value_type) {
             true => self.load_open(&mut target, write, staged)?,
             false => self.load(&target, write, ttl_ms, staged)?,
@@ -338,6 +357,64 @@ impl MergeContext {
         Ok(Merged::Into(self.store(target, row, before, cause, staged)))
     }
 
+    /// Like [`Self::merge`], for a key with [lives](crate::lives).
+    fn merge_into_life(
+        &self,
+        mut target: Target<'_>,
+        write: &Write<'_>,
+        ttl_ms: Option<u64>,
+        deps: &Dependencies,
+        cause: Cause,
+        staged: &mut Staged<'_>,
+    ) -> Result<Merged, ApplyError> {
+        let (key, now) = (target.key, self.at.commit_ts.time);
+        // A log write expires a due key first. A fold does not, because it may be a timely refresh.
+        let mut old = if staged.keeps_open(self.value_type) {
+            if write.logged.is_some() && !self.has_room(self.peek(key, staged)?.as_deref(), write) {
+                return Ok(Merged::Full);
+            }
+            staged.open(&target.row_key)?;
+            let (row, is_readable) = staged.take_open(&target.row_key, now).unzip();
+            target.is_readable = is_readable.unwrap_or(true);
+            row
+        } else if write.logged.is_some() {
+            self.current(key, staged)?
+        } else {
+            self.stored(key, staged)?
+        };
+        if self.limits_sums && old.as_ref().is_some_and(|row| row.content.overflows(write.op)) {
+            return Ok(Merged::Overflow);
+        }
+        let before = Lifetime::of(old.as_ref());
+        let mut lives = Lives::take(old.as_mut())?;
+        if self.at.ordinal != FINISHED {
+            lives.end_by(now);
+        }
+        let mut merged_deps = old.map(|row| row.deps).unwrap_or_default();
+        let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
+        let outcome =
+            lives.merge(self.value_type, write, ttl_ms, &mut ids).map_err(into_apply_error)?;
+        if let Outcome::OutOfBounds { found } = outcome {
+            return Ok(Merged::OutOfBounds { found, deps: merged_deps });
+        }
+        let cause =
+            if write.logged.is_none() && lives.has_expired() { Cause::Expired } else { cause };
+        lives.drop_hidden(self.folded);
+        merged_deps.join(deps);
+        staged.fit_in_row(&mut merged_deps);
+        let mut row = lives.into_row(ValueRow {
+            commit_ts: self.at.commit_ts,
+            ordinal: self.at.ordinal,
+            version: write.time(),
+            content: Content::Deleted,
+            extensions: Vec::new(),
+            deps: merged_deps,
+        });
+        injected::drop_live_ids(&mut row.content);
+        self.hint_hidden(key, &row, before, staged);
+        Ok(Merged::Into(self.store(target, row, before, cause, staged)))
+    }
+
     /// Takes a collection out of the open rows, unless it is full. Its writes have no conditions, so the caller
     /// always stores a new row.
     fn load_open(
@@ -372,10 +449,11 @@ impl MergeContext {
         // Another replica may not read a row that this fold beats. Its expiry would be an event only at this one.
         let may_be_unread = ttl_ms.is_none() && self.replaces_if_it_wins(write);
         let found = found.filter(|row| !(may_be_unread && row.version < write.time()));
-        let found = match found.map(|row| self.expire_if_due(target.key, row, staged)) {
-            Some(row) if self.keeps(&row, write) => return Ok(Loaded::Kept(row)),
-            found => found,
-        };
+        let found =
+            match found.map(|row| self.expire_if_due(target.key, row, staged)).transpose()? {
+                Some(row) if self.keeps(&row, write) => return Ok(Loaded::Kept(row)),
+                found => found,
+            };
         if !self.has_room(found.as_ref(), write) {
             return Ok(Loaded::Full);
         }
@@ -400,7 +478,13 @@ impl MergeContext {
         staged.fit_in_row(&mut row.deps);
         let row_key = key::base::value_key(self.keyspace, key);
         let target = Target { key, row_key, is_readable: true };
-        self.store(target, row, Lifetime { version: None, expires: old_expiry }, cause, staged);
+        self.store(
+            target,
+            row,
+            Lifetime { expires: old_expiry, ..Lifetime::default() },
+            cause,
+            staged,
+        );
     }
 
     /// Stages the new row with its hint and its change. If it is already due, stages its tombstone. Every new version
@@ -417,7 +501,7 @@ impl MergeContext {
         if let Some(bounds) = staged.bounds.filter(|_| self.value_type == ValueType::Register) {
             bounds.raise(&row_key, &row);
         }
-        if self.is_due_register(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
+        if self.is_due(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
             return self.expire(key, row, staged).into();
         }
         if let Some(expires) = row.expires() {

@@ -23,6 +23,8 @@ pub const LOSING_FOLDS_RULES: u32 = 2;
 pub const LOCKS_RULES: u32 = 3;
 /// The bit of [`Rules::folds_replace_deps`] in the stored number.
 const REPLACES_DEPS_BIT: u32 = 1 << 8;
+/// The bit of [`Rules::has_lives`] in the stored number, and in the entry that raises the rules.
+pub const LIVES_RULES: u32 = 1 << 9;
 
 /// A range's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -70,25 +72,30 @@ pub struct Rules {
     /// Whether a fold that wins a register replaces the row's dependencies, instead of adding its own. This is no
     /// version, because one above [`LOCKS_RULES`] would mean that the range [has had locks](RangeMeta::has_had_locks).
     pub folds_replace_deps: bool,
+    /// Whether keys of other types than register expire without waiting for their origins, and keep hidden lives.
+    pub has_lives: bool,
 }
 
 impl Rules {
-    /// Raises the version to at least `version`.
+    /// Raises the version to at least `version`, which may have the bit [`LIVES_RULES`].
     pub(crate) fn raise(&mut self, version: u32) {
-        self.version = self.version.max(version);
+        self.version = self.version.max(version & !LIVES_RULES);
+        self.has_lives |= version & LIVES_RULES != 0;
     }
 }
 
 impl From<u32> for Rules {
     fn from(stored: u32) -> Self {
         let folds_replace_deps = stored & REPLACES_DEPS_BIT != 0;
-        Self { version: stored & !REPLACES_DEPS_BIT, folds_replace_deps }
+        let has_lives = stored & LIVES_RULES != 0;
+        Self { version: stored & !(REPLACES_DEPS_BIT | LIVES_RULES), folds_replace_deps, has_lives }
     }
 }
 
 impl From<Rules> for u32 {
-    fn from(Rules { version, folds_replace_deps }: Rules) -> Self {
-        if folds_replace_deps { version | REPLACES_DEPS_BIT } else { version }
+    fn from(Rules { version, folds_replace_deps, has_lives }: Rules) -> Self {
+        let bit = |is_set, bit| if is_set { bit } else { 0 };
+        version | bit(folds_replace_deps, REPLACES_DEPS_BIT) | bit(has_lives, LIVES_RULES)
     }
 }
 
@@ -160,7 +167,7 @@ impl RangeMeta {
             origins: Vec::new(),
             gc_commit_ts: CommitTimestamp::ZERO,
             gc_deps: Dependencies::default(),
-            rules: Rules { version: FIRST_RULES, folds_replace_deps: false },
+            rules: Rules::from(FIRST_RULES),
         }
     }
 
@@ -172,6 +179,13 @@ impl RangeMeta {
     /// Whether a transaction has ever locked a key in the range, or in the range that it split from.
     pub fn has_had_locks(&self) -> bool {
         self.rules.version >= LOCKS_RULES
+    }
+
+    /// The time up to which the base has the local writes of all origins but the `replaced` ones.
+    pub(crate) fn folded_by_all(&self, replaced: &[NodeId]) -> Timestamp {
+        let origins = self.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
+        let origins = origins.filter(|origin| !replaced.contains(&origin.node));
+        origins.map(|origin| origin.folded).fold(Timestamp::MAX, Timestamp::min)
     }
 
     /// Whether the key belongs to the range.
@@ -207,7 +221,7 @@ mod tests {
         meta.last_commit_ts = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
-        meta.rules = Rules { version: LOSING_FOLDS_RULES, folds_replace_deps: true };
+        meta.rules = Rules { version: LOSING_FOLDS_RULES, folds_replace_deps: true, ..meta.rules };
         let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d00800800808080120100000000000000000000008202");
         assert_eq!(RangeMeta::decode(&meta.encode()), Ok(meta));

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::extension;
 use crate::row::{ValueRow, size};
 
 /// The memory of the open rows above which a batch encodes them. A full set of short elements takes about 12 MiB.
@@ -47,7 +48,11 @@ impl OpenRows {
     /// Adds a row that is not open.
     pub(crate) fn insert(&mut self, row_key: Vec<u8>, row: ValueRow, is_changed: bool) {
         let elements = size_of_val(row.content.elements());
-        let bytes = size_of::<OpenRow>() + row_key.len() + elements + size(&row.content);
+        let bytes = size_of::<OpenRow>()
+            + row_key.len()
+            + elements
+            + size(&row.content)
+            + extension::size(&row.extensions);
         self.bytes += bytes;
         let previous = self.rows.insert(row_key, OpenRow { row, is_changed, bytes });
         assert!(previous.is_none(), "a row is open once");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Ids, Op, State, Value, ValueType, repeated_removals};
+use latitude_crdt::{Content, Ids, Op, State, Transient, Value, ValueType, repeated_removals};
 use latitude_storage::{Column, Kind, Scan, Tier, View, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OperationId, OriginTimestamps, RangeId,
@@ -17,6 +17,7 @@ use crate::expiry::Lifetime;
 use crate::extension::Extension;
 use crate::history::Rewind;
 use crate::id_rows::ReadIds;
+use crate::lives::Lives;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
 use crate::overlay::{Unfolded, VisibleDeltas, is_folded};
@@ -32,7 +33,7 @@ pub struct Reader<'a> {
     view: &'a dyn View,
     meta: Arc<RangeMeta>,
     visible: VisibleDeltas,
-    /// Registers that are due at this time count as deleted.
+    /// Keys that are due at this time count as deleted.
     now: Timestamp,
     inspect: Option<Inspect<'a>>,
     rewind: Option<&'a Rewind<'a>>,
@@ -73,7 +74,7 @@ pub struct Page {
     pub deps: Dependencies,
     /// The largest commit timestamp of an entry that changed one of the rows, including those of deleted keys.
     pub commit_ts: CommitTimestamp,
-    /// The latest expiry among the registers that the reader has hidden.
+    /// The latest expiry among the keys that the reader has hidden.
     pub hidden: Timestamp,
 }
 
@@ -151,11 +152,10 @@ impl<'a> Reader<'a> {
         Self { rewind: Some(rewind), ..self }
     }
 
-    /// Shows the registers that are due at `now` as deleted, although the log has not removed them. In a range
+    /// Shows the keys that are due at `now` as deleted, although the log has not removed them. In a range
     /// without local writes, only the log decides: a lock that is due can still be renewed.
     pub fn hiding_expired(self, now: Timestamp) -> Self {
-        let hides = self.meta.value_type == ValueType::Register && !self.meta.log_only;
-        Self { now: if hides { now } else { Timestamp::ZERO }, ..self }
+        Self { now: if self.meta.log_only { Timestamp::ZERO } else { now }, ..self }
     }
 
     /// Replaces the metadata with that of another snapshot. Only for the injected bug `TwoSnapshots`.
@@ -196,12 +196,16 @@ impl<'a> Reader<'a> {
 
     /// Like [`Reader::get`], but does not copy a [shared](Decoder::Shared) row that it returns unchanged.
     pub fn get_shared(&self, key: &Key) -> Result<Option<Arc<ValueRow>>, ApplyError> {
-        // Only collections are shared, and a reader hides none of them.
         let is_shared = matches!(self.decoder, Decoder::Shared(_));
         if !is_shared || self.rewind.is_some() || self.has_deltas(key) {
             return Ok(self.get(key)?.map(Arc::new));
         }
         let row = self.stored_shared(key)?;
+        if let Some(due) = row.as_deref().filter(|row| row.is_due(self.now)) {
+            let (extensions, deps) = (due.extensions.clone(), due.deps.clone());
+            let hidden = ValueRow { content: Content::Deleted, extensions, deps, ..*due };
+            return Ok(self.merged(key, Some(hidden))?.map(Arc::new));
+        }
         if let Some((inspect, row)) = self.inspect.zip(row.as_deref()) {
             inspect(&self.meta, key, row);
         }
@@ -317,6 +321,11 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<ValueRow>, ApplyError> {
         self.charge_deltas(key)?;
         let deltas = self.unfolded_of(key);
+        // A reader that hides by its clock is ahead of a range that has not applied an entry since the upgrade.
+        let has_lives = self.meta.rules.has_lives || self.now > Timestamp::ZERO;
+        if has_lives && self.meta.value_type != ValueType::Register {
+            return self.merge_into_lives(key, row);
+        }
         let is_touch = |delta: &&Arc<Delta>| matches!(delta.op, Op::Touch(_));
         let mut row =
             self.merge_writes(key, row, deltas.clone().filter(|delta| !is_touch(delta)))?;
@@ -332,6 +341,34 @@ impl<'a> Reader<'a> {
     fn depend_on(&self, delta: &Delta, deps: &mut Dependencies) {
         deps.seen.advance(delta.origin, delta.origin_ts);
         deps.add_log(delta.range, self.meta.epoch, delta.admitted);
+    }
+
+    /// Merges the deltas of a key with [lives](crate::lives).
+    fn merge_into_lives(
+        &self,
+        key: &Key,
+        mut row: Option<ValueRow>,
+    ) -> Result<Option<ValueRow>, ApplyError> {
+        let Some(first) = self.unfolded_of(key).next() else { return Ok(row) };
+        let mut lives = Lives::take(row.as_mut())?;
+        let mut row = row.unwrap_or_else(|| ValueRow {
+            commit_ts: CommitTimestamp::ZERO,
+            ordinal: 0,
+            version: first.time(),
+            content: Content::Deleted,
+            extensions: Vec::new(),
+            deps: Dependencies::default(),
+        });
+        let stored = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
+        let mut ids = Transient::new(&stored);
+        for delta in self.unfolded_of(key) {
+            row.deps.join(&delta.deps);
+            self.depend_on(delta, &mut row.deps);
+            lives
+                .merge(self.meta.value_type, &delta.write(), delta.ttl_ms(), &mut ids)
+                .map_err(into_apply_error)?;
+        }
+        Ok(Some(lives.into_row(row)))
     }
 
     /// Merges deltas other than touches into a row.
@@ -393,7 +430,9 @@ impl<'a> Reader<'a> {
             return Ok(Vec::new());
         }
         let base = self.stored_shared(key)?;
-        let elements = base.as_ref().map_or(&[][..], |row| row.content.elements());
+        let with_hidden = base.as_deref().map(ValueRow::state_with_hidden).transpose()?.flatten();
+        let shown = base.as_ref().map_or(&[][..], |row| row.content.elements());
+        let elements = with_hidden.as_ref().map_or(shown, State::elements);
         Ok(repeated_removals(op, context, elements, &own, &foreign))
     }
 

@@ -31,7 +31,7 @@ pub struct ValueRow {
     pub version: WriteTime,
     /// The content of the key.
     pub content: Content,
-    /// Its expiry, and its last touch.
+    /// Its expiry, its last touch, and its other lives.
     pub extensions: Vec<Extension>,
     /// The causal dependencies of the value. The last field, and not compared between replicas, because each
     /// may have trimmed a different stable part.
@@ -58,7 +58,7 @@ impl ValueRow {
         extension::check(
             what,
             &row.extensions,
-            &[extension::EXPIRY, extension::TOUCHED, extension::RENEWED],
+            &[extension::EXPIRY, extension::TOUCHED, extension::RENEWED, extension::LIVES],
         )?;
         Ok(row)
     }
@@ -99,15 +99,16 @@ impl ValueRow {
         self.expires().is_some_and(|expires| expires <= now)
     }
 
-    /// The expiry of a register that a [reader has hidden](crate::Reader::hiding_expired). Otherwise zero.
+    /// The expiry of a key that a [reader has hidden](crate::Reader::hiding_expired). Otherwise zero.
     pub fn hidden_at(&self) -> Timestamp {
         self.expires().filter(|_| !self.exists()).unwrap_or_default()
     }
 
-    /// Replaces the extensions with the expiry. A tombstone gets none.
+    /// Replaces all extensions but the lives with the expiry. A tombstone gets none.
     pub(crate) fn expiring(mut self, expires: Option<Timestamp>) -> Self {
-        self.extensions =
-            expires.filter(|_| self.exists()).map(Extension::expiry).into_iter().collect();
+        let expiry = expires.filter(|_| self.exists()).map(Extension::expiry);
+        let lives = self.extensions.into_iter().filter(|other| other.kind == extension::LIVES);
+        self.extensions = expiry.into_iter().chain(lives).collect();
         self
     }
 

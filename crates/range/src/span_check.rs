@@ -124,8 +124,8 @@ impl<'a> SpanCheck<'a> {
     /// Step 2: the scan has seen this row, and the row is still valid.
     ///
     /// [`ValueRow::changed`] would miss a transaction that takes effect below the mark, but finishes after the scan. A due
-    /// register is not removed here, because another transaction may have locked it.
+    /// key is not removed here, because another transaction may have locked it.
     fn is_as_scanned(&self, row: &ValueRow, mark: Timestamp) -> bool {
-        row.commit_ts.time <= mark && !self.context.is_due_register(row)
+        row.commit_ts.time <= mark && !self.context.is_due(row)
     }
 }

@@ -95,7 +95,7 @@ impl SpanNotes {
     }
 
     /// A Finish needs no note, because its Prepare is noted or has locks in the snapshot. Neither does a condition: it
-    /// removes only a due register, which fails the step anyway.
+    /// removes only a due key, which fails the step anyway.
     fn note_operation(&mut self, operation: &Operation) {
         if !matches!(operation.op, Op::Transact) {
             self.note_key(operation.key.as_bytes());

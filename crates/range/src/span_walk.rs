@@ -153,7 +153,7 @@ impl Walker<'_> {
             if row.exists() {
                 self.live += size;
             }
-            if self.meta.value_type == ValueType::Register {
+            if self.meta.value_type == ValueType::Register || self.meta.rules.has_lives {
                 piece.first_expiry = piece.first_expiry.into_iter().chain(row.expires()).min();
             }
             if piece.last_change > mark || self.live.excess().is_some() {

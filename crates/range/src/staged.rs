@@ -37,8 +37,8 @@ pub struct Staged<'a> {
     garbage_rows: u64,
     pub(crate) ttl_writes: u64,
     released: Vec<Vec<u8>>,
-    /// The expiry hints to write (`true`) and to delete, in order. They are not part of the base.
-    hints: Vec<(Vec<u8>, bool)>,
+    /// The expiry hints to write, with their values, and to delete, in order. They are not part of the base.
+    hints: Vec<(Vec<u8>, Option<&'static [u8]>)>,
     pub(crate) first_hint: Option<Timestamp>,
     /// `None` if the range has no watch, or if the changes were too large.
     recording: Option<Recording>,
@@ -124,7 +124,13 @@ impl<'a> Staged<'a> {
 
     /// Writes an expiry hint, or deletes it.
     pub(crate) fn hint(&mut self, row: Vec<u8>, exists: bool) {
-        self.hints.push((row, exists));
+        self.hints.push((row, exists.then_some(&[][..])));
+    }
+
+    /// Writes an expiry hint with this value, which is due at `time`.
+    pub(crate) fn put_hint(&mut self, row: Vec<u8>, value: &'static [u8], time: Timestamp) {
+        self.hints.push((row, Some(value)));
+        self.first_hint = Some(self.first_hint.map_or(time, |first| first.min(time)));
     }
 
     /// The number of rows written with an expiry.
@@ -284,10 +290,10 @@ impl<'a> Staged<'a> {
                 None => batch.delete(Column::Base, key),
             }
         }
-        for (row, exists) in self.hints {
-            match exists {
-                true => batch.put(Column::Node, row, Bytes::new()),
-                false => batch.delete(Column::Node, row),
+        for (row, value) in self.hints {
+            match value {
+                Some(value) => batch.put(Column::Node, row, Bytes::from_static(value)),
+                None => batch.delete(Column::Node, row),
             }
         }
         batch

@@ -103,9 +103,9 @@ impl Range {
             if is_exclusive || lock.is_exclusive {
                 return Ok(Some(lock.id));
             }
-            // A condition removes a due register, on which the holder's condition relies.
+            // A condition removes a due key, on which the holder's condition relies.
             if operation.op == Op::Transact
-                && context.stored(&key, staged)?.is_some_and(|row| context.is_due_register(&row))
+                && context.stored(&key, staged)?.is_some_and(|row| context.is_due(&row))
             {
                 return Ok(Some(lock.id));
             }
