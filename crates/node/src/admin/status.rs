@@ -133,7 +133,7 @@ fn blocked_expiry(kv: &Kv) -> Option<String> {
     (!nodes.is_empty()).then(|| {
         format!(
             "due keys of other types than register do not expire, because they wait for the writes of {}: the wait \
-             ends when the node returns, is replaced or is forgotten",
+             ends with `admin upgrade finish`, or when the node returns, is replaced or is forgotten",
             nodes.join(", ")
         )
     })

@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::{Body, Expire};
+use latitude_directory::RELEASE_0_7_LEVEL;
+use latitude_range::{Body, Expire, ValueType};
 use latitude_storage::{Lane, key, offload};
 use latitude_types::{Error, Key, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
@@ -50,6 +51,8 @@ const GRACE: Duration = Duration::from_secs(5);
 const OUTAGE: Duration = Duration::from_secs(2);
 /// How long a removal may take until it is applied.
 const REMOVAL_TIMEOUT: Wait = Wait { fixed: OUTAGE, round_trips: 4 };
+/// How long a removal waits for the timely refreshes of reachable origins. A later one brings the key back.
+const FOLD_TIMEOUT: Wait = Wait { fixed: Duration::from_millis(500), round_trips: 3 };
 /// The longest wait at a lock. A later pass reserves the key again if it is still due.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most keys in proposals that are in flight.
@@ -99,6 +102,13 @@ impl Kv {
         let delay = |oldest: Timestamp| self.host.clock.estimate().ms().saturating_sub(oldest.ms());
         Duration::from_millis(oldest.map_or(0, delay))
     }
+}
+
+/// Whether a strict read removes the due keys of a range, and a local read hides them. A node of release 0.6 can do
+/// that only for registers.
+pub(super) fn applies_to_reads(kv: &Kv, handle: &Replica) -> bool {
+    handle.record.value_type == ValueType::Register
+        || kv.cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL
 }
 
 /// Expires keys until the node stops.
@@ -205,9 +215,11 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
             *kept = Some((low.min(first.expires), high.max(last.expires)));
         }
         for (handle, due) in by_replica(kv, chunk.due) {
-            let first = due.iter().map(|due| due.expires).min();
+            let first = due.iter().filter(|due| !due.is_hidden).map(|due| due.expires).min();
             oldest = oldest.into_iter().chain(first).min();
-            if let Some(first) = first.filter(|_| hints == Hints::Kept) {
+            if let Some(first) =
+                first.filter(|_| hints == Hints::Kept && !applies_to_reads(kv, &handle))
+            {
                 awaited.extend(Origins::for_expiry(kv, &handle, first).unreachable);
             }
             if handle.leads() {
@@ -267,25 +279,37 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     }
     let last = due.iter().map(|due| due.expires).max().unwrap_or_default();
     let Origins { must_fold, unreachable, replaced } = Origins::for_expiry(kv, &handle, last);
-    if !unreachable.is_empty() {
+    let (hidden, shown): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| due.is_hidden);
+    let hides = applies_to_reads(kv, &handle);
+    if !unreachable.is_empty() && (shown.is_empty() || !hides) {
         return None;
     }
     let (of_task, (settle, settled)) = (kv.clone(), oneshot::channel());
     kv.host.tasks.spawn("expire", async move {
         let (kv, _permits, _settle) = (of_task, permits, settle);
+        let is_folded = must_fold == OriginTimestamps::default() || {
+            let limit = if hides { FOLD_TIMEOUT } else { REMOVAL_TIMEOUT };
+            let fold = kv.streams.propose_fold(handle.id(), must_fold);
+            matches!(timeout(limit.duration(&kv.cluster.peers), fold).await, Ok(Ok(_)))
+        };
+        if !is_folded && !hides {
+            kv.expirer.state.lock().outages.insert(handle.id(), Instant::now());
+            return;
+        }
         let expired = async {
-            if must_fold != OriginTimestamps::default() {
-                kv.streams.propose_fold(handle.id(), must_fold).await?;
-            }
             let locks = Arc::clone(&handle.group.locks().borrow());
-            let keys = due.into_iter().map(|due| due.key);
+            let keys = shown.into_iter().map(|due| due.key);
             let (keys, locked): (Vec<_>, _) =
                 keys.partition(|key| handle.lock_queue.is_free(key, &locks));
             start_waiting(&kv, &handle, Expire { keys: locked, replaced: replaced.clone() });
-            if keys.is_empty() {
-                return Ok(());
+            if !keys.is_empty() {
+                append(&kv, &handle, Expire { keys, replaced: replaced.clone() }).await?;
             }
-            append(&kv, &handle, Expire { keys, replaced }).await
+            if !hidden.is_empty() && is_folded && unreachable.is_empty() {
+                let keys = hidden.into_iter().map(|due| due.key).collect();
+                handle.proposer.propose_entry(Body::Expire(Expire { keys, replaced })).await?;
+            }
+            Ok::<(), Error>(())
         };
         let late =
             |_| Err(Error::new(Reason::DeadlineExceeded, "the entry was not applied in time"));

@@ -11,8 +11,10 @@
 //! that counts twice, is omitted or reappears is detected at the entry that causes it.
 //!
 //! [`expiring`] adds the key's expiry, and predicts the results of locks and of the conditions of transactions.
+//! [`lives`] adds the content that an expiry has hidden.
 
 mod expiring;
+mod lives;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,7 @@ use bytes::Bytes;
 use expiring::{Expiring, LogWrite};
 use latitude_range::{
     Applied, Body, Content, Delta, Entry, Expire, Op, Operation, OriginState, RangeMeta,
-    SegmentDelta, ValueRow, ValueType, Write, WriteResult,
+    SegmentDelta, TransactionWrite, ValueRow, ValueType, Write, WriteResult,
 };
 use latitude_storage::key;
 use latitude_types::{CommitTimestamp, Key, OperationId, Timestamp, WriteTime};
@@ -269,6 +271,9 @@ impl Values {
             Body::Expire(expire) if before.last_commit_ts < after.last_commit_ts => {
                 self.expire(expire, after);
             }
+            Body::RaiseRules(_) if after.rules.has_lives => {
+                self.keys.values_mut().for_each(Expiring::begin_lives);
+            }
             _ => {}
         }
         std::mem::take(&mut self.touched).iter().find_map(|name| {
@@ -291,7 +296,13 @@ impl Values {
     fn key(&mut self, key: &Key, meta: &RangeMeta) -> &mut Expiring {
         let row = key::base::value_key(meta.keyspace, key);
         self.touched.insert(row.clone());
-        self.keys.entry(row).or_insert_with(|| Expiring::of(meta.value_type))
+        self.keys.entry(row).or_insert_with(|| {
+            let mut key = Expiring::of(meta.value_type);
+            if meta.rules.has_lives {
+                key.begin_lives();
+            }
+            key
+        })
     }
 
     /// Folds the deltas that an entry's origins have advanced past.
@@ -339,7 +350,15 @@ impl Values {
         if let Some(condition) = failed {
             return *done == WriteResult::Failed { condition: condition as u32 };
         }
-        if let WriteResult::Overflow { write } = *done {
+        let overflown =
+            if let WriteResult::Overflow { write } = *done { Some(write) } else { None };
+        self.check_writes(
+            &transaction.writes,
+            overflown.map(|write| write as usize),
+            at.time,
+            meta,
+        );
+        if let Some(write) = overflown {
             return matches!(transaction.writes[write as usize].op, Op::Add { .. });
         }
         for part in &transaction.writes {
@@ -348,16 +367,34 @@ impl Values {
         matches!(done, WriteResult::Written { version } | WriteResult::Edited { version, .. } if *version == at)
     }
 
-    /// Removes the keys that are due. Other types than registers wait until every origin is folded that far.
+    /// The check of a write to any type but a register expires its key. It ends at the write that has `failed`.
+    fn check_writes(
+        &mut self,
+        writes: &[TransactionWrite],
+        failed: Option<usize>,
+        now: Timestamp,
+        meta: &RangeMeta,
+    ) {
+        let checked = writes.iter().take(failed.map_or(usize::MAX, |index| index + 1));
+        for write in checked.filter(|_| meta.value_type != ValueType::Register) {
+            self.key(&write.key, meta).expire_if_due(now);
+        }
+    }
+
+    /// Removes the keys that are due. Without lives, other types than registers wait until every origin is folded that far.
     fn expire(&mut self, expire: &Expire, meta: &RangeMeta) {
         let now = meta.last_commit_ts.time;
-        let waits = meta.value_type != ValueType::Register;
+        let waits = meta.value_type != ValueType::Register && !meta.rules.has_lives;
         let origins =
             meta.origins.iter().filter(|origin| waits && origin.state != OriginState::Sealed);
         let origins = origins.filter(|origin| !expire.replaced.contains(&origin.node));
         let due = origins.map(|origin| origin.folded).fold(now, Timestamp::min);
         for key in expire.keys.iter().filter(|key| meta.span.contains(key.as_bytes())) {
-            self.key(key, meta).expire(due, now);
+            let key = self.key(key, meta);
+            key.expire(due, now);
+            if let Some(lives) = key.lives.as_mut().filter(|_| !expire.replaced.is_empty()) {
+                lives.doubt(now);
+            }
         }
     }
 }

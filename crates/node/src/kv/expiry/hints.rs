@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_consensus::{Hints, Work};
-use latitude_range::{EXPIRE_KEYS_MAX, ValueRow};
+use latitude_range::{EXPIRE_KEYS_MAX, HIDDEN_HINT, ValueRow};
 use latitude_storage::key::{self, Span};
 use latitude_storage::{Batch, Column, Engine, Lane, Tier, offload};
 use latitude_types::{Key, KeyspaceId, Timestamp};
@@ -31,6 +31,14 @@ pub(super) struct Due {
     pub(super) expires: Timestamp,
     pub(super) keyspace: KeyspaceId,
     pub(super) key: Key,
+    /// Whether the log has ended this life already, so that only its hidden content is left to drop.
+    pub(super) is_hidden: bool,
+}
+
+/// The time and the value of each hint that a row needs.
+fn hints_of(row: &ValueRow) -> impl Iterator<Item = (Timestamp, Bytes)> + use<> {
+    let hidden = row.hidden_since().map(|time| (time, Bytes::from_static(HIDDEN_HINT)));
+    row.expires().map(|time| (time, Bytes::new())).into_iter().chain(hidden)
 }
 
 /// The most rows that one chunk may read.
@@ -76,7 +84,7 @@ pub(super) fn examine(
     };
     let mut batch = Batch::new();
     for (count, found) in engine.scan(Column::Node, hints.scan()).enumerate() {
-        let (hint, _) = found?;
+        let (hint, value) = found?;
         let (expires, keyspace, key) =
             key::node::decode_expiry(&hint).ok_or("a hint has an unknown format")?;
         let is_full = chunk.rows == rows || chunk.bytes >= CHUNK_BYTES_MAX;
@@ -84,28 +92,28 @@ pub(super) fn examine(
             chunk.next = Some((expires, hint.to_vec()));
             break;
         }
-        let is_followed = !leads(keyspace, &key);
+        let (is_followed, is_hidden) = (!leads(keyspace, &key), !value.is_empty());
         if is_followed && chunk.followed == 0 {
-            chunk.due.push(Due { expires, keyspace, key });
+            chunk.due.push(Due { expires, keyspace, key, is_hidden });
             continue;
         }
         chunk.rows += 1;
         let row = engine.get(Column::Base, &key::base::value_key(keyspace, &key));
         chunk.bytes += ROW_LEN + row.iter().flatten().map(Bytes::len).sum::<usize>();
-        let expires_now = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
-            Ok(None) => None,
-            Ok(Some(Ok(row))) => row.expires(),
+        let needed: Vec<_> = match row.map(|row| row.map(|row| ValueRow::decode(&row))) {
+            Ok(None) => Vec::new(),
+            Ok(Some(Ok(row))) => hints_of(&row).collect(),
             // A damaged row must not stop the expiry of other keys. Applying the entry reports the damage.
-            Ok(Some(Err(_))) | Err(_) => Some(expires),
+            Ok(Some(Err(_))) | Err(_) => vec![(expires, value.clone())],
         };
-        if expires_now == Some(expires) {
+        if needed.contains(&(expires, value)) {
             chunk.followed -= usize::from(is_followed);
-            chunk.due.push(Due { expires, keyspace, key });
+            chunk.due.push(Due { expires, keyspace, key, is_hidden });
             continue;
         }
         batch.delete(Column::Node, hint.to_vec());
-        if let Some(expires) = expires_now {
-            batch.put(Column::Node, key::node::expiry(expires, keyspace, &key), Bytes::new());
+        for (expires, value) in needed {
+            batch.put(Column::Node, key::node::expiry(expires, keyspace, &key), value);
             chunk.first_written = chunk.first_written.min(expires);
         }
     }
@@ -174,10 +182,9 @@ fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, usize, Optio
         }
         bytes += ROW_LEN + row.len();
         let of = key::base::decode(&row_key).filter(|of| of.kind == key::base::RowKind::Value);
-        if let Some(of) = of
-            && let Some(expires) = ValueRow::decode(&row)?.expires()
-        {
-            batch.put(Column::Node, key::node::expiry(expires, of.keyspace, &of.key), Bytes::new());
+        let Some(of) = of else { continue };
+        for (expires, value) in hints_of(&ValueRow::decode(&row)?) {
+            batch.put(Column::Node, key::node::expiry(expires, of.keyspace, &of.key), value);
             first = first.min(expires);
         }
     }

@@ -1,7 +1,8 @@
-//! The origins that an expiry waits for.
+//! The origins that an expired value waits for.
 //!
-//! A value of another type than register expires only after all writes from before its expiry are folded, because each
-//! may extend it. The wait for an unreachable origin ends when its replica has been replaced.
+//! A value of another type than register is dropped only after all writes from before its expiry are folded, because
+//! each may extend it. The wait for an unreachable origin ends when its replica has been replaced. Meanwhile the value
+//! is hidden, unless the cluster has the feature level of release 0.6.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::replica::handle::Replica;
 #[derive(Default)]
 pub(super) struct Origins {
     pub(super) must_fold: OriginTimestamps,
-    /// These prevent the expiry.
+    /// These keep the value from being dropped.
     pub(super) unreachable: Vec<NodeId>,
     pub(super) replaced: Vec<NodeId>,
 }

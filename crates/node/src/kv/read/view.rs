@@ -17,8 +17,8 @@ use latitude_types::{
 };
 use parking_lot::Mutex;
 
-use crate::kv::Kv;
 use crate::kv::serve::Answer;
+use crate::kv::{Kv, expiry};
 use crate::replica::handle::Replica;
 use crate::streams::demand_of;
 
@@ -104,6 +104,7 @@ impl View {
         let streams = target.may_lack_causes().then(|| kv.streams.readable(handle.id()));
         let deltas = kv.streams.deltas_in(handle.id(), level, spans.iter());
         let included = streams.map(|streams| Prefixes { streams, log: handle.complete_up_to() });
+        let now = if expiry::applies_to_reads(kv, handle) { now } else { Timestamp::ZERO };
         Self { deltas, now, included, omitted: None }
     }
 

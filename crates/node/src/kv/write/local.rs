@@ -20,10 +20,10 @@ use self::order::{Check, LocalWrite};
 use super::{Accepted, result_of};
 use crate::host::clock::with_deadline;
 use crate::kv::disk::Pass;
-use crate::kv::overflow;
 use crate::kv::read::view::{Target, Unit, View};
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
+use crate::kv::{expiry, overflow};
 use crate::streams::Draft;
 
 /// The most ids that a local write may remove. The write must fit in one message, at about 30 bytes per id.
@@ -323,10 +323,24 @@ impl Serving<'_> {
         let check = if is_known { Check::Nothing } else { check };
         let write = LocalWrite { id, op, value_type, has_ttl: request.operation.ttl().is_some() };
         check.against_row(write, seen.as_ref(), unfolded)?;
+        let has_lives = value_type != ValueType::Register && expiry::applies_to_reads(kv, handle);
+        let mortal = seen.as_ref().filter(|_| has_lives);
+        check
+            .against_expiry(id, mortal.and_then(|row| row.last_expiry(kv.host.clock.estimate())))?;
+        let begins_life = mortal.is_some_and(|row| row.is_due(id.birth));
+        let with_hidden =
+            mortal.map(ValueRow::state_with_hidden).transpose().map_err(internal)?.flatten();
         let seen = seen.map(ValueRow::into_state).unwrap_or_default();
         // A fold may hide the known copy from the streams, which then store this list too.
         let no_copy_up_to = if is_known { Timestamp::ZERO } else { held_up_to };
-        let listing = Listing::new(&seen, id, op, context, &repeated, no_copy_up_to);
+        let listing = Listing::new(
+            with_hidden.as_ref().unwrap_or(&seen),
+            id,
+            op,
+            context,
+            &repeated,
+            no_copy_up_to,
+        );
         check.against_listing(&listing)?;
         let needs_streams_up_to = listing.youngest_left.filter(|_| !is_known);
         let removed_ids = &listing.ids;
@@ -338,10 +352,11 @@ impl Serving<'_> {
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
         }
-        if !is_known && !seen.has_room_for(value_type, op, removed_ids) {
+        let must_fit = !is_known && !begins_life;
+        if must_fit && !seen.has_room_for(value_type, op, removed_ids) {
             return Err(latitude_range::Refusal::Full.into_error());
         }
-        if !is_known && seen.content.overflows(op) && overflow::is_refused(&kv.cluster) {
+        if must_fit && seen.content.overflows(op) && overflow::is_refused(&kv.cluster) {
             return Err(overflow::of_add(key));
         }
         Ok(Found { epoch, base, relies_on, in_base, current_version, listing, needs_streams_up_to })

@@ -10,6 +10,7 @@ use latitude_range::{
 use latitude_types::{CommitTimestamp, OperationId, Timestamp, WriteTime};
 
 use super::Model;
+use super::lives::{Lives, Timed};
 
 /// The expected content of a key, and its expiry.
 pub(super) struct Expiring {
@@ -23,6 +24,8 @@ pub(super) struct Expiring {
     spent: BTreeSet<OperationId>,
     /// The transactions that have locked the key, each with its write unless the lock is shared.
     pub(super) locks: BTreeMap<OperationId, Option<TransactionWrite>>,
+    /// `None` for a register, and under the rules of release 0.6.
+    pub(super) lives: Option<Lives>,
 }
 
 /// A log write to one key: an operation, or a part of a transaction.
@@ -43,6 +46,14 @@ impl Expiring {
             changed: Timestamp::ZERO,
             spent: BTreeSet::new(),
             locks: BTreeMap::new(),
+            lives: None,
+        }
+    }
+
+    pub(super) fn begin_lives(&mut self) {
+        if self.lives.is_none() && !matches!(self.model, Model::Register(_)) {
+            let latest = self.latest.map_or(Timestamp::ZERO, |latest| latest.time);
+            self.lives = Some(Lives::of(&self.model, self.expires, latest));
         }
     }
 
@@ -54,14 +65,28 @@ impl Expiring {
         now: Timestamp,
         rules_version: u32,
     ) -> Option<Option<Bytes>> {
-        self.model.fold(delta);
         let is_first = self.spent.insert(delta.id);
         self.spent.extend(&delta.removed_ids);
+        if let Some(lives) = &mut self.lives {
+            let write = Timed {
+                op: &delta.op,
+                time: delta.id.birth,
+                ttl_ms: delta.ttl_ms(),
+                is_latest: self.latest < Some(delta.time()),
+                is_first,
+                accepted: Some(delta.origin_ts),
+            };
+            lives.end_by(now);
+            lives.write(&mut self.model, &write, |model| model.fold(delta));
+            self.wrote(delta.time(), None, now);
+            return None;
+        }
+        self.model.fold(delta);
         let loses = matches!(self.model, Model::Register(_)) && self.latest >= Some(delta.time());
         if !loses || rules_version < LOSING_FOLDS_RULES {
             self.wrote(delta.time(), delta.ttl_ms().filter(|_| is_first), now);
         }
-        self.expire_register(now);
+        self.expire_if_due(now);
         match &self.model {
             Model::Register(Some((time, left))) if *time == delta.time() => Some(left.clone()),
             _ => None,
@@ -73,7 +98,7 @@ impl Expiring {
         if let Op::Lock(lock) = write.op {
             return self.lock(write, lock) == *done;
         }
-        self.expire_register(write.at.time);
+        self.expire_if_due(write.at.time);
         if matches!(
             done,
             WriteResult::Written { .. } | WriteResult::Added { .. } | WriteResult::Edited { .. }
@@ -85,7 +110,21 @@ impl Expiring {
 
     /// Applies a log write that takes effect.
     pub(super) fn write(&mut self, write: &LogWrite<'_>) {
-        self.model.log(write);
+        match &mut self.lives {
+            Some(lives) => {
+                let LogWrite { op, at, ttl_ms, .. } = *write;
+                let timed = Timed {
+                    op,
+                    time: at.time,
+                    ttl_ms,
+                    is_latest: true,
+                    is_first: true,
+                    accepted: None,
+                };
+                lives.write(&mut self.model, &timed, |model| model.log(write));
+            }
+            None => self.model.log(write),
+        }
         self.spent.extend(write.removed_ids);
         self.wrote(write.at, write.ttl_ms, write.at.time);
     }
@@ -93,7 +132,7 @@ impl Expiring {
     fn lock(&mut self, write: &LogWrite<'_>, lock: &LockOp) -> WriteResult {
         // A lock that is due can be renewed or released until it is removed.
         if matches!(lock, LockOp::Take { .. }) {
-            self.expire_register(write.at.time);
+            self.expire_if_due(write.at.time);
         }
         let op = match (lock, self.latest.filter(|_| self.exists())) {
             (LockOp::Take { value }, None) => Op::Put { value: value.clone() },
@@ -110,7 +149,7 @@ impl Expiring {
 
     /// Evaluates the condition of a transaction in an entry with this time.
     pub(super) fn holds(&mut self, expected: &Precondition, now: Timestamp) -> bool {
-        self.expire_register(now);
+        self.expire_if_due(now);
         match expected {
             Precondition::Exists(exists) => self.exists() == *exists,
             Precondition::Value(value) => {
@@ -134,6 +173,11 @@ impl Expiring {
             return;
         }
         self.changed = now;
+        if let Some(lives) = &mut self.lives {
+            lives.end_by(now);
+            lives.show(&mut self.model);
+            return;
+        }
         match &mut self.model {
             Model::Register(Some((_, left))) => *left = None,
             Model::Counter(_, sum) => *sum = None,
@@ -142,8 +186,8 @@ impl Expiring {
         }
     }
 
-    fn expire_register(&mut self, now: Timestamp) {
-        if matches!(self.model, Model::Register(_)) {
+    pub(super) fn expire_if_due(&mut self, now: Timestamp) {
+        if matches!(self.model, Model::Register(_)) || self.lives.is_some() {
             self.expire(now, now);
         }
     }
@@ -156,7 +200,11 @@ impl Expiring {
             Model::Register(_) => is_latest,
             _ => own.is_some() && (is_latest || self.expires < own),
         };
-        self.expires = if decides { own } else { self.expires }.filter(|_| self.exists());
+        let expires = if decides { own } else { self.expires };
+        self.expires = match &self.lives {
+            Some(lives) => lives.show(&mut self.model),
+            None => expires.filter(|_| self.exists()),
+        };
         (self.latest, self.changed) = (self.latest.max(Some(time)), now);
     }
 

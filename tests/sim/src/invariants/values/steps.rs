@@ -23,7 +23,7 @@ impl Values {
         if let Vote::Yes(voted) = vote {
             self.votes.insert(*id, voted);
         }
-        let (mut part, indexes) = match (step, vote) {
+        let (mut part, indexes, write_indexes) = match (step, vote) {
             // It needs this range's yes, and commits one tick after the highest vote, but before its own entry.
             (Step::EarlyFinish { highest, .. }, _) => {
                 let Some(own) = self.votes.get(id) else { return false };
@@ -38,8 +38,10 @@ impl Values {
                 return true;
             }
             (_, Vote::Decided(Outcome::Aborted(Abort::InvalidOp))) => return true,
-            (Step::Commit(transaction), _) => (transaction, Vec::new()),
-            (Step::Prepare(prepare), _) => (prepare.part, prepare.condition_indexes),
+            (Step::Commit(transaction), _) => (transaction, Vec::new(), Vec::new()),
+            (Step::Prepare(prepare), _) => {
+                (prepare.part, prepare.condition_indexes, prepare.write_indexes)
+            }
             _ => return true,
         };
         // A repeated Prepare may update its record, but checks nothing.
@@ -66,6 +68,17 @@ impl Values {
             if !holds {
                 break;
             }
+        }
+        let failed = match vote {
+            Vote::Decided(Outcome::Aborted(
+                Abort::Bound(index) | Abort::Full(index) | Abort::Overflow(index),
+            )) => {
+                Some(write_indexes.iter().position(|own| *own == index).unwrap_or(index as usize))
+            }
+            _ => None,
+        };
+        if holds {
+            self.check_writes(&part.writes, failed, now, meta);
         }
         part.conditions.retain(|condition| condition.span().is_none());
         if let Vote::Decided(Outcome::Aborted(abort)) = vote {

@@ -13,7 +13,7 @@
 
 use latitude_consistency::Token;
 use latitude_range::{Listing, Op, ValueRow, ValueType};
-use latitude_types::{Error, OperationId, Reason, WriteTime, Writer};
+use latitude_types::{Error, OperationId, Reason, Timestamp, WriteTime, Writer};
 
 use crate::kv::request::Request;
 
@@ -81,6 +81,21 @@ impl Check {
         // The youngest write to the row may be the client's own, to another field.
         let of_fields = row.and_then(|row| youngest_of_fields(op, row));
         of_row.into_iter().chain(of_fields).try_for_each(|rival| self.against(id, rival))
+    }
+
+    /// Checks a write against an expiry that has passed. Born before it, the write would expire with the old content, or
+    /// bring that back.
+    pub(super) fn against_expiry(
+        self,
+        id: &OperationId,
+        expired: Option<Timestamp>,
+    ) -> Result<(), Error> {
+        if self != Self::Row || expired.is_none_or(|expired| expired <= id.birth) {
+            return Ok(());
+        }
+        let message = "the key has expired since the id of this write was made. If no earlier attempt can have taken \
+                       effect, send it again with a new id or `Idempotency-Key`";
+        Err(Error::new(Reason::IdBehind, message))
     }
 
     /// Checks a remove that would leave a younger element. A new id takes that element without another origin, so also
