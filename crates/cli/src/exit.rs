@@ -93,6 +93,7 @@ With --output json, the error on stderr has the same information in `reason` and
         }
         match error.kind() {
             _ if error.reason == Reason::LockLost => Self::LockLost,
+            _ if error.reason == Reason::PinLost => Self::Unavailable,
             Kind::Invalid
             | Kind::NotFound
             | Kind::Precondition
@@ -168,6 +169,7 @@ mod tests {
                 | Reason::RangeFrozen
                 | Reason::NotFolded
                 | Reason::Conflict
+                | Reason::PinLost
                 | Reason::NotOrigin
                 | Reason::SealPending
                 | Reason::NoLeader

@@ -211,6 +211,8 @@ reasons! {
     SessionReset = "SESSION_RESET", Precondition;
     /// A counter does not fit into 64 bits, or a number or a sum is beyond the range of its type.
     Overflow = "OVERFLOW", Precondition;
+    /// No reachable node has kept the moment of a count, an aggregate or an export. Begin it again.
+    PinLost = "PIN_LOST", Precondition;
 }
 
 impl fmt::Display for Reason {
