@@ -83,6 +83,12 @@ pub trait Engine: View + 'static {
         self.snapshot()
     }
 
+    /// A snapshot of [`Column::Base`] in [`Tier::Bulk`] that may be kept for hours. It costs only the disk space of
+    /// replaced rows. Taking it waits for the disk.
+    fn lasting_snapshot(&self) -> Box<dyn View + '_> {
+        self.snapshot_in(Tier::Bulk)
+    }
+
     /// The latest value of a key, from [`Tier::Cache`].
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
         self.get(column, key)
