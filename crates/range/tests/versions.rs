@@ -7,6 +7,7 @@ mod changes;
 mod edits;
 mod expiry;
 mod layout;
+mod lives;
 mod locks;
 mod steps;
 mod touches;

@@ -29,6 +29,7 @@ mod kept_logs;
 mod leaders;
 mod learners;
 mod leases;
+mod lives;
 mod locks;
 mod lost_nodes;
 mod moves;

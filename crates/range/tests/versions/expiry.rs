@@ -81,7 +81,7 @@ fn v6_a_fold_that_loses_keeps_the_expiry() {
 }
 
 #[test]
-fn a_counter_expires_only_after_every_add_in_time_is_folded() {
+fn without_lives_a_counter_expires_only_after_every_add_in_time_is_folded() {
     let mut log = Log::new(ValueType::Counter);
     let sum = |log: &Log| log.row("k").unwrap().content;
     log.write(100, "k", Op::Add { amount: 5 }, Some(100));
@@ -100,7 +100,7 @@ fn a_counter_expires_only_after_every_add_in_time_is_folded() {
 }
 
 #[test]
-fn a_reader_hides_only_registers_by_its_clock() {
+fn a_reader_hides_a_key_of_any_type_by_its_clock() {
     for (value_type, op) in
         [(ValueType::Register, put("v")), (ValueType::Counter, Op::Add { amount: 1 })]
     {
@@ -110,6 +110,6 @@ fn a_reader_hides_only_registers_by_its_clock() {
             let reader = log.0.reader().unwrap().hiding_expired(time(now));
             reader.get(&key("k")).unwrap().unwrap().exists()
         };
-        assert_eq!([199, 200].map(exists_at), [true, value_type != ValueType::Register]);
+        assert_eq!([199, 200].map(exists_at), [true, false]);
     }
 }

@@ -1,8 +1,8 @@
 //! Pins the stored forms of expiry and transactions, and the positions that clients keep.
 
 use latitude_range::{
-    Body, Condition, Edit, Expire, Extension, Op, Position, Precondition, Since, Touched,
-    Transaction, TransactionWrite, ValueType, WriteResult,
+    Body, Condition, Edit, Expire, Extension, LIVES_RULES, Op, Position, Precondition, Since,
+    Touched, Transaction, TransactionWrite, ValueType, WriteResult,
 };
 use latitude_storage::key::{base, node};
 use latitude_types::{ClusterId, ClusterIdentity, KeySpan, OperationKind, WriteTime};
@@ -149,6 +149,31 @@ fn the_layout_of_the_entry_that_makes_folds_replace_dependencies_never_changes()
     assert_eq!(hex::encode(replace.encode()), "01128080801201040110");
     assert!(latitude_range::Entry::decode(&[&replace.encode()[..], &[0]].concat()).is_err());
     assert_eq!(latitude_range::Entry::decode(&replace.encode()), Ok(replace));
+}
+
+#[test]
+fn the_layouts_of_lives_and_of_their_rules_never_change() {
+    let switch = entry(9, Body::RaiseRules(LIVES_RULES));
+    assert_eq!(hex::encode(switch.encode()), "011180808012010401108004");
+    // The shown life starts at 9, and one from 7 to 9 is hidden. Its sum or its elements follow.
+    let head = "80808012018080800e0180808012";
+    let element = format!("8080800e{}0700018080800e0100016100", "07".repeat(16));
+    for (value_type, op, extensions) in [
+        (ValueType::Counter, Op::Add { amount: 5 }, format!("011c11{head}010a00")),
+        (ValueType::Set, Op::SetAdd { element: "a".into() }, format!("011c30{head}0001{element}")),
+    ] {
+        let mut log = Log::new(value_type);
+        log.apply(2, switch.body.clone());
+        log.write(7, "k", op, Some(2));
+        let next = if value_type == ValueType::Set {
+            Op::SetAdd { element: "b".into() }
+        } else {
+            Op::Add { amount: 1 }
+        };
+        log.write(9, "k", next, None);
+        assert_eq!(hex_of(&log.row("k").unwrap().extensions), extensions);
+        assert_eq!(hex_of(&log.0.reader().unwrap().meta().rules), "8104");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod early_finish;
 mod history;
 mod layout;
+mod lives;
 mod locks;
 mod overflow;
 mod spans;

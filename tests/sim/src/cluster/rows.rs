@@ -100,6 +100,14 @@ impl Cluster {
         })
     }
 
+    /// The number of rows in a node's store that keep expired content hidden.
+    pub fn rows_with_hidden_lives(&self, node: u32) -> usize {
+        self.count_rows(node, Column::Base, |row_key, row| {
+            decode(row_key).is_some_and(|row| row.kind == RowKind::Value)
+                && ValueRow::decode(row).is_ok_and(|row| row.hidden_since().is_some())
+        })
+    }
+
     fn count_rows(
         &self,
         node: u32,

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use latitude_client::wire::command::Operation;
 use latitude_client::{Level, wire};
 use latitude_consensus::Step;
-use latitude_sim::Cluster;
 use latitude_sim::cluster::Crash;
+use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
 use super::script::{
@@ -180,36 +179,11 @@ fn local_reads_hide_an_expired_register_in_a_region_that_is_cut_off() {
 }
 
 #[test]
-fn v7_a_counter_is_not_hidden_by_the_clock_and_an_add_in_time_saves_its_sum() {
-    let counters =
-        wire::CreateKeyspaceRequest { r#type: wire::ValueType::Counter as i32, ..split_at(&[]) };
-    play(regions(8), counters, async |script| {
-        let [leader, _, cut_off] = script.nodes_of("saved").await?;
-        for key in ["saved", "lost"] {
-            script.strict().with_ttl(3 * SECOND).add(key, 5).await?;
-        }
-        script.until("the node has them", move |c| c.rows(cut_off).unwrap().values == 2).await?;
-        script.on(move |cluster| cluster.isolate(cut_off)).await;
-        let add = wire::CounterAdd { key: "saved".into(), amount: 1, ..Default::default() };
-        let add = command(Level::Causal, Operation::CounterAdd(add));
-        script.host.send(cut_off, wire::Command { ttl_ms: Some(600_000), ..add }).await?;
-        sleep(7 * SECOND).await;
-        let reply = script.send(cut_off, Level::Causal, get("lost")).await?;
-        assert!(result_of(&reply)?.version.is_some(), "the clock hides a counter");
-        assert_eq!(script.rows(leader).await.values, 2, "a silent origin delays the expiry");
-        script.on(Cluster::heal).await;
-        script.until("one key expires", move |c| c.rows(leader).unwrap().values < 2).await?;
-        assert_eq!(script.strict().counter("saved").await?.value, 6);
-        assert_eq!(script.strict().counter("lost").await?.value, 0);
-        Ok(())
-    });
-}
-
-#[test]
 fn status_warns_while_expiry_is_more_than_a_minute_late() {
     let counters =
         wire::CreateKeyspaceRequest { r#type: wire::ValueType::Counter as i32, ..split_at(&[]) };
-    play(regions(9), counters, async |script| {
+    // Only the rules of release 0.6 let an unreachable origin delay an expiry.
+    play(Layout { founding_level: Some(9), ..regions(9) }, counters, async |script| {
         let [leader, follower, cut_off] = script.nodes_of("k").await?;
         let warns = async |node: u32| {
             let status = script.host.client.status_of(&format!("node-{node}:7400")).await?;

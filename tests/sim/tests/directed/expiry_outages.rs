@@ -30,9 +30,14 @@ fn a_counter_of_a_log_only_keyspace_expires_on_time_without_one_replica() {
 }
 
 #[test]
-fn status_names_the_node_that_delays_an_expiry_until_its_replica_is_replaced() {
+fn before_the_upgrade_status_names_the_node_that_delays_an_expiry_until_its_replica_is_replaced() {
     play(
-        Layout { rebalance: true, replace_after: 15 * SECOND, ..layout(62, 4) },
+        Layout {
+            rebalance: true,
+            replace_after: 15 * SECOND,
+            founding_level: Some(9),
+            ..layout(62, 4)
+        },
         counters(false),
         async |script| {
             let [leader, _, cut_off] = script.nodes_of("k").await?;
@@ -63,4 +68,24 @@ fn status_names_the_node_that_delays_an_expiry_until_its_replica_is_replaced() {
             Ok(())
         },
     );
+}
+
+#[test]
+fn hidden_content_causes_no_warning_and_is_dropped_once_the_replica_is_replaced() {
+    let layout = Layout { rebalance: true, replace_after: 80 * SECOND, ..layout(63, 4) };
+    play(layout, counters(false), async |script| {
+        let [leader, follower, cut_off] = script.nodes_of("k").await?;
+        script.strict().with_ttl(4 * SECOND).add("k", 5).await?;
+        script.on(move |cluster| cluster.isolate(cut_off)).await;
+        sleep(70 * SECOND).await;
+        for node in [leader, follower] {
+            let status = script.host.client.status_of(&format!("node-{node}:7400")).await?;
+            ensure!(!status.warnings.concat().contains("expir"), "{:?}", status.warnings);
+            ensure!(script.on(move |cluster| cluster.rows_with_hidden_lives(node)).await == 1);
+        }
+        let is_dropped = move |cluster: &mut Cluster| cluster.rows_with_hidden_lives(leader) == 0;
+        script.until("the hidden content is dropped", is_dropped).await?;
+        script.on(Cluster::heal).await;
+        Ok(())
+    });
 }

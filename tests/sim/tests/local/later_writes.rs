@@ -229,6 +229,26 @@ fn a_touch_is_refused_behind_a_put_and_behind_another_touch() {
     });
 }
 
+/// Born before the expiry, the add would expire with the old sum.
+#[test]
+fn an_add_is_refused_behind_an_expiry() {
+    let mut cluster = cluster_of(Layout::coarse(1316));
+    create(&mut cluster, "counters", wire::ValueType::Counter);
+    run_near(&mut cluster, 1, |host| async move {
+        let add = wire::CounterAdd { key: "k".into(), amount: 1, ..Default::default() };
+        let send = async |client, lag_ms, ttl_ms| {
+            let write = flagged(&host, client, lag_ms, Operation::CounterAdd(add.clone()));
+            let write = wire::Command { keyspace: "counters".into(), ttl_ms, ..write };
+            host.send(1, write).await.err().map(|error| error.reason)
+        };
+        ensure!(send(1, 0, Some(1_000)).await.is_none());
+        sleep(SECOND).await;
+        ensure!(send(2, 500, None).await == Some(Reason::IdBehind));
+        ensure!(send(2, 0, None).await.is_none());
+        Ok(())
+    });
+}
+
 /// A late copy of the remove would take the add, and a late TTL could only extend the expiry.
 #[test]
 fn a_write_to_another_type_is_refused_behind_a_remove_and_with_a_ttl() {
