@@ -104,10 +104,10 @@ impl Kv {
     }
 }
 
-/// Whether a strict read removes the due keys of a range, and a local read hides them. A node of release 0.6 can do
+/// Whether a strict read removes the due keys of a type, and a local read hides them. A node of release 0.6 can do
 /// that only for registers.
-pub(super) fn applies_to_reads(kv: &Kv, handle: &Replica) -> bool {
-    handle.record.value_type == ValueType::Register
+pub(super) fn applies_to_reads(kv: &Kv, value_type: ValueType) -> bool {
+    value_type == ValueType::Register
         || kv.cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL
 }
 
@@ -217,8 +217,8 @@ async fn pass(kv: &Kv, first: Timestamp, last: Timestamp, hints: Hints) -> Pass 
         for (handle, due) in by_replica(kv, chunk.due) {
             let first = due.iter().filter(|due| !due.is_hidden).map(|due| due.expires).min();
             oldest = oldest.into_iter().chain(first).min();
-            if let Some(first) =
-                first.filter(|_| hints == Hints::Kept && !applies_to_reads(kv, &handle))
+            if let Some(first) = first
+                .filter(|_| hints == Hints::Kept && !applies_to_reads(kv, handle.record.value_type))
             {
                 awaited.extend(Origins::for_expiry(kv, &handle, first).unreachable);
             }
@@ -280,7 +280,7 @@ async fn propose(kv: &Kv, handle: Replica, due: Vec<Due>) -> Option<Settled> {
     let last = due.iter().map(|due| due.expires).max().unwrap_or_default();
     let Origins { must_fold, unreachable, replaced } = Origins::for_expiry(kv, &handle, last);
     let (hidden, shown): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| due.is_hidden);
-    let hides = applies_to_reads(kv, &handle);
+    let hides = applies_to_reads(kv, handle.record.value_type);
     if !unreachable.is_empty() && (shown.is_empty() || !hides) {
         return None;
     }

@@ -21,7 +21,7 @@ use latitude_consensus::Transport;
 use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
 use latitude_probe::InjectedBug;
-use latitude_range::{Budget, Cause, Change, Since, ValueType};
+use latitude_range::{Budget, Cause, Change, Since};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -33,7 +33,7 @@ use super::deadlines::give_up_at;
 use super::request::Request;
 use super::serve::Answer;
 use super::watch::poll::{self, Close, Poll, Polled, Purpose};
-use super::{Kv, quorum, router, values};
+use super::{Kv, expiry, quorum, router, values};
 use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
 use crate::host::frames::gather::NEAR;
 
@@ -171,7 +171,7 @@ impl Read<'_> {
             let is_due = |row: &&Arc<Change>| row.expires.is_some_and(|expires| expires <= began);
             let due: Vec<_> = rows.values().filter(is_due).cloned().collect();
             if is_strict
-                && value_type == ValueType::Register
+                && expiry::applies_to_reads(kv, value_type)
                 && !self.are_still_valid(&due, session).await?
             {
                 continue;

@@ -92,7 +92,7 @@ pub(super) fn examine(
             chunk.next = Some((expires, hint.to_vec()));
             break;
         }
-        let (is_followed, is_hidden) = (!leads(keyspace, &key), !value.is_empty());
+        let (is_followed, is_hidden) = (!leads(keyspace, &key), value == HIDDEN_HINT);
         if is_followed && chunk.followed == 0 {
             chunk.due.push(Due { expires, keyspace, key, is_hidden });
             continue;
@@ -106,7 +106,8 @@ pub(super) fn examine(
             // A damaged row must not stop the expiry of other keys. Applying the entry reports the damage.
             Ok(Some(Err(_))) | Err(_) => vec![(expires, value.clone())],
         };
-        if needed.contains(&(expires, value)) {
+        if needed.iter().any(|(time, value)| (*time, *value == HIDDEN_HINT) == (expires, is_hidden))
+        {
             chunk.followed -= usize::from(is_followed);
             chunk.due.push(Due { expires, keyspace, key, is_hidden });
             continue;

@@ -202,7 +202,7 @@ impl Serving<'_> {
         let evidence = ReadEvidence { staleness_ms, ..ReadEvidence::in_log(v1::Proof::ClosedTime) };
         let answer = self.read_from(reader, evidence)?;
         let must_wait = answer.may_be_locked() && self.needs_open_transactions();
-        if must_wait || !self.due_registers(&answer, &mut None).is_empty() {
+        if must_wait || !self.due_keys(&answer, &mut None).is_empty() {
             return Ok(Part::NeedsOwnRequest);
         }
         Ok(Part::Read(Box::new(answer), last_commit_ts))

@@ -60,7 +60,7 @@ impl Serving<'_> {
                 break answer;
             }
         };
-        if !self.due_registers(&answer, &mut None).is_empty() {
+        if !self.due_keys(&answer, &mut None).is_empty() {
             return Err(to_leader());
         }
         Mark::StrictReadAtFollower.hit();

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use latitude_range::{EXPIRE_KEYS_MAX, ValueType};
+use latitude_range::EXPIRE_KEYS_MAX;
 use latitude_rpc::pb::v1;
 use latitude_types::{
     CommitTimestamp, Error, Key, Kind, Level, NodeId, RangeId, Reason, Timestamp,
@@ -31,6 +31,7 @@ use self::parts::{Parts, Verdict};
 use self::source::{Source, outdated};
 use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
+use crate::kv::expiry;
 use crate::kv::request::Scan;
 use crate::kv::serve::{Answer, Serving};
 
@@ -230,7 +231,9 @@ impl<'a> Assembly<'a> {
         page: &v1::ScanResult,
     ) -> Result<(), Error> {
         let Serving { kv, handle, request, .. } = *self.serving;
-        if request.plan.level != Level::Strict || handle.record.value_type != ValueType::Register {
+        if request.plan.level != Level::Strict
+            || !expiry::applies_to_reads(kv, handle.record.value_type)
+        {
             return Ok(());
         }
         if page.rows.iter().any(|row| row.expiry.is_some()) && kv.cluster.peers.is_unsynced() {

@@ -13,9 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use latitude_consistency::{Moment, Token};
-use latitude_range::{
-    Cause, Change, EXPIRE_KEYS_MAX, Reader, Refusal, Rewind, ValueRow, ValueType,
-};
+use latitude_range::{Cause, Change, EXPIRE_KEYS_MAX, Reader, Refusal, Rewind, ValueRow};
 use latitude_rpc::pb::v1;
 use latitude_types::{
     CommitTimestamp, Error, Key, KeySpan, Level, Outcome, RangeId, Reason, Timestamp,
@@ -288,9 +286,11 @@ impl Serving<'_> {
         })
     }
 
-    /// The registers that a strict read must not return.
+    /// The keys that a strict read must not return.
     fn due_at_start(&self, rows: &Rows, moment: &Moment) -> Vec<Key> {
-        if moment.level() != Level::Strict || self.handle.record.value_type != ValueType::Register {
+        if moment.level() != Level::Strict
+            || !expiry::applies_to_reads(self.kv, self.handle.record.value_type)
+        {
             return Vec::new();
         }
         let due = rows.expiries.iter().filter(|(_, at_ms)| *at_ms <= moment.due_by().unix_ms());

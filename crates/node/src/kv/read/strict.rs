@@ -1,7 +1,7 @@
 //! Strict reads at the leader.
 
 use latitude_consistency::Token;
-use latitude_range::{EXPIRE_KEYS_MAX, ValueType};
+use latitude_range::EXPIRE_KEYS_MAX;
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, Key, Level, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
@@ -54,7 +54,7 @@ impl Serving<'_> {
                     None => continue,
                 }
             }
-            let due = self.due_registers(&answer, &mut due_by);
+            let due = self.due_keys(&answer, &mut due_by);
             if due.is_empty() {
                 return Ok(answer);
             }
@@ -68,19 +68,21 @@ impl Serving<'_> {
         }
     }
 
-    /// The registers in the answer of a strict read that are due by a Unix time, which the first of them sets.
-    pub(super) fn due_registers(&self, answer: &Answer, by_ms: &mut Option<u64>) -> Vec<Key> {
+    /// The keys in the answer of a strict read that are due by a Unix time, which the first of them sets.
+    pub(super) fn due_keys(&self, answer: &Answer, by_ms: &mut Option<u64>) -> Vec<Key> {
         let now_ms = || self.kv.host.clock.estimate().unix_ms();
         let mut is_due = |expiry: &Option<v1::Expiry>| {
             expiry.is_some_and(|expiry| {
                 expiry.remaining_ms == 0 && expiry.at_unix_ms <= *by_ms.get_or_insert_with(now_ms)
-            }) && self.handle.record.value_type == ValueType::Register
-                && self.request.plan.level == Level::Strict
+            }) && self.request.plan.level == Level::Strict
+                && expiry::applies_to_reads(self.kv, self.handle.record.value_type)
         };
         match (&answer.result, &self.request.operation) {
-            (v1::reply::Result::Get(got), Operation::Get { key }) if is_due(&got.expiry) => {
-                vec![key.clone()]
-            }
+            (
+                v1::reply::Result::Get(v1::GetResult { expiry, .. })
+                | v1::reply::Result::GetPart(v1::GetPartResult { expiry, .. }),
+                Operation::Get { key },
+            ) if is_due(expiry) => vec![key.clone()],
             (v1::reply::Result::Scan(page), _) => {
                 let due = page.rows.iter().filter(|row| is_due(&row.expiry));
                 due.filter_map(|row| Key::new(&row.key).ok()).take(EXPIRE_KEYS_MAX).collect()

@@ -104,7 +104,8 @@ impl View {
         let streams = target.may_lack_causes().then(|| kv.streams.readable(handle.id()));
         let deltas = kv.streams.deltas_in(handle.id(), level, spans.iter());
         let included = streams.map(|streams| Prefixes { streams, log: handle.complete_up_to() });
-        let now = if expiry::applies_to_reads(kv, handle) { now } else { Timestamp::ZERO };
+        let hides = expiry::applies_to_reads(kv, handle.record.value_type);
+        let now = if hides { now } else { Timestamp::ZERO };
         Self { deltas, now, included, omitted: None }
     }
 

@@ -323,7 +323,8 @@ impl Serving<'_> {
         let check = if is_known { Check::Nothing } else { check };
         let write = LocalWrite { id, op, value_type, has_ttl: request.operation.ttl().is_some() };
         check.against_row(write, seen.as_ref(), unfolded)?;
-        let has_lives = value_type != ValueType::Register && expiry::applies_to_reads(kv, handle);
+        let has_lives =
+            value_type != ValueType::Register && expiry::applies_to_reads(kv, value_type);
         let mortal = seen.as_ref().filter(|_| has_lives);
         check
             .against_expiry(id, mortal.and_then(|row| row.last_expiry(kv.host.clock.estimate())))?;

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use latitude_consensus::{Group, LogPosition};
-use latitude_directory::RELEASE_0_7_LEVEL;
-use latitude_range::{Body, LIVES_RULES};
+use latitude_directory::{RELEASE_0_7_LEVEL, RangeRecord};
+use latitude_range::{Body, LIVES_RULES, ValueType};
 use latitude_types::Error;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -25,8 +25,14 @@ pub(super) struct RuleSwitch {
 }
 
 impl RuleSwitch {
-    pub(super) fn new(group: Group, catalog: Catalog) -> Self {
-        Self { group, catalog, is_applied: AtomicBool::new(false), attempt: Mutex::default() }
+    /// `None` for a range of registers.
+    pub(super) fn of(record: &RangeRecord, group: &Group, catalog: &Catalog) -> Option<Self> {
+        (record.value_type != ValueType::Register).then(|| Self {
+            group: group.clone(),
+            catalog: catalog.clone(),
+            is_applied: AtomicBool::new(false),
+            attempt: Mutex::default(),
+        })
     }
 
     /// Queues the entry, unless it is applied or in flight.
