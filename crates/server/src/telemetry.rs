@@ -43,7 +43,8 @@ impl fmt::Display for LogFormat {
 /// The log filter: a level, and levels for single modules (`info,latitude_node=debug`).
 ///
 /// A level alone applies to Latitude's crates. Libraries log at `warn`, and openraft at `error`: a node has thousands
-/// of Raft groups, and each would log every failed message to a dead peer.
+/// of Raft groups, and each would log every failed message to a dead peer. The access log stays at `info`
+/// unless the filter names it.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct LogFilter(String);
@@ -55,14 +56,21 @@ impl LogFilter {
     /// receive that error, and other modules log the cause of a failure.
     const SILENCED: &str = "openraft::raft::raft_inner=off,openraft::raft::stream_append=off,openraft::core::heartbeat=off";
 
+    /// The target of the access log.
+    const ACCESS: &str = "latitude_access";
+
     fn env_filter(&self) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
-        match self.0.as_str() {
-            level @ ("info" | "debug" | "trace") => EnvFilter::try_new(format!(
-                "warn,openraft=error,latitude={level},{}",
-                Self::SILENCED
-            )),
-            level @ ("error" | "warn") => EnvFilter::try_new(format!("{level},{}", Self::SILENCED)),
-            directives => EnvFilter::try_new(directives),
+        let directives = match self.0.as_str() {
+            level @ ("info" | "debug" | "trace") => {
+                format!("warn,openraft=error,latitude={level},{}", Self::SILENCED)
+            }
+            level @ ("error" | "warn") => format!("{level},{}", Self::SILENCED),
+            directives => directives.to_owned(),
+        };
+        let names_access = |directive: &str| directive.split('=').next() == Some(Self::ACCESS);
+        match self.0.split(',').any(names_access) {
+            true => EnvFilter::try_new(directives),
+            false => EnvFilter::try_new(format!("{directives},{}=info", Self::ACCESS)),
         }
     }
 }
@@ -228,6 +236,26 @@ mod tests {
                 assert!(enabled!(target: "openraft::core::raft_core", Level::ERROR));
                 assert!(!enabled!(target: "openraft::raft::raft_inner", Level::ERROR));
                 assert!(!enabled!(target: "openraft::raft::stream_append", Level::ERROR));
+            });
+        }
+    }
+
+    #[test]
+    fn only_a_filter_that_names_the_access_log_changes_its_level() {
+        use tracing::{Level, enabled};
+        for (text, levels) in [
+            ("off", (true, false)),
+            ("warn", (true, false)),
+            ("debug", (true, false)),
+            ("info,latitude=error", (true, false)),
+            ("info,latitude_access=off", (false, false)),
+            ("warn,latitude_access=debug", (true, true)),
+        ] {
+            let filter = LogFilter(text.into()).env_filter().unwrap();
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+                let info = enabled!(target: LogFilter::ACCESS, Level::INFO);
+                let debug = enabled!(target: LogFilter::ACCESS, Level::DEBUG);
+                assert_eq!((info, debug), levels, "{text}");
             });
         }
     }

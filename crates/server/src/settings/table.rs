@@ -254,7 +254,8 @@ settings! {
         /// The log level
         ///
         /// Use off, error, warn, info, debug or trace, or set levels per module, like info,latitude_node=debug. A level
-        /// alone applies to Latitude; libraries log only warnings and errors. LATITUDE_LOG_LEVEL overrides LATITUDE_LOG.
+        /// alone applies to Latitude; libraries log only warnings and errors. The access log stays at info, unless
+        /// you name latitude_access. LATITUDE_LOG_LEVEL overrides LATITUDE_LOG.
         log_level: LogFilter {
             value: "LEVEL",
             default: "info",
