@@ -1,5 +1,6 @@
 //! Passwords, tokens and limits, on real processes with TLS.
 
+mod bounds;
 mod features;
 mod holds;
 mod hot_keys;

@@ -197,8 +197,13 @@ impl Users {
         if user == ANONYMOUS && intent == Intent::Admin {
             return false;
         }
-        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
-        roles.filter_map(|role| self.roles.get(role)).any(|role| role.allows(intent))
+        self.roles_of(user).any(|role| role.allows(intent))
+    }
+
+    /// The roles of a user.
+    pub fn roles_of(&self, user: &str) -> impl Iterator<Item = &Role> {
+        let names = self.users.get(user).into_iter().flat_map(|user| &user.roles);
+        names.filter_map(|role| self.roles.get(role))
     }
 
     /// A user.

@@ -5,6 +5,7 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KeySpan};
 
+use crate::auth::access::bounds::{cut_ranges, visible_spans};
 use crate::auth::access::{self, Principal};
 use crate::cluster::status::current_address;
 use crate::kv::lookup;
@@ -24,7 +25,18 @@ pub(crate) async fn locate(
     let limit = if request.limit == 0 { 1000 } else { request.limit as usize };
     let mut distant: Vec<_> = directory.nodes().map(|node| node.id).collect();
     distant.retain(|node| distant::uses_offers(&replicas.cluster, *node));
-    let ranges = directory.ranges_in(keyspace.id, &span).take(limit).map(|range| {
+    let visible = visible_spans(principal, name, &directory);
+    let parts: Vec<_> = match &visible {
+        None => {
+            let ranges = directory.ranges_in(keyspace.id, &span).take(limit);
+            ranges.map(|range| (&**range, range.span.clone())).collect()
+        }
+        Some(visible) => {
+            let parts = cut_ranges(&directory, keyspace.id, visible).into_iter();
+            parts.filter(|(_, part)| part.intersection(&span).is_some()).take(limit).collect()
+        }
+    };
+    let ranges = parts.into_iter().map(|(range, span)| {
         let leader = replicas.get(range.id).and_then(|handle| handle.group.leadership().leader);
         // A client would wait for an unreachable leader before it tries this node.
         let leader = leader.filter(|leader| !replicas.cluster.is_suspect(leader.node));
@@ -34,8 +46,8 @@ pub(crate) async fn locate(
             relays: voters().filter(|_| are_far_apart).map(|node| node.0).collect(),
             range_id: range.id.0,
             epoch: range.epoch.0,
-            start: Bytes::copy_from_slice(range.span.start()),
-            end: range.span.end().map(Bytes::copy_from_slice),
+            start: Bytes::copy_from_slice(span.start()),
+            end: span.end().map(Bytes::copy_from_slice),
             nodes: range.replicas().map(|replica| replica.node.0).collect(),
             leader: leader.map_or(0, |leader| leader.node.0),
         }

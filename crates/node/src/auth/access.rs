@@ -9,6 +9,7 @@
 //!
 //! A command is checked once, on the node that receives it from the client. Nodes trust forwarded commands.
 
+pub(crate) mod bounds;
 pub(crate) mod expiry;
 mod principal;
 
