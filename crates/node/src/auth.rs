@@ -16,6 +16,7 @@ pub(crate) mod quota;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use latitude_types::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(crate) struct Auth {
     limiter: Limiter,
     /// When a quorum of the meta range last confirmed the users and roles in the catalog.
     permissions_confirmed: Mutex<Option<Instant>>,
+    /// The last such time that the store had at the start.
+    confirmed_before_start: Option<Timestamp>,
     /// Whether an attempt to confirm them has failed since the start.
     has_missed_quorum: AtomicBool,
     /// Limits the log to one line a minute for each user and reason of a refusal.
@@ -49,6 +52,7 @@ impl Auth {
             logins: Logins::new(secrets),
             limiter: Limiter::default(),
             permissions_confirmed: Mutex::default(),
+            confirmed_before_start: expiry::stored_confirmation(&cluster.host),
             has_missed_quorum: AtomicBool::new(false),
             refusals: LogThrottle::default(),
         }

@@ -24,6 +24,7 @@ const UNHINTED: u8 = 17;
 const CLOSED: u8 = 18;
 const HINTS_CHECKED: u8 = 19;
 const CLOCK_JUMPS: u8 = 20;
+const PERMISSIONS_CONFIRMED: u8 = 21;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -38,6 +39,11 @@ pub fn clock_bound() -> Vec<u8> {
 /// The periods that the cluster's clock has skipped. It is written with [`clock_bound`].
 pub fn clock_jumps() -> Vec<u8> {
     vec![CLOCK_JUMPS]
+}
+
+/// The time at which a quorum last confirmed the node's users and roles.
+pub fn permissions_confirmed() -> Vec<u8> {
+    vec![PERMISSIONS_CONFIRMED]
 }
 
 /// The length of the lease that the node promises to leaders, which it must honour after a restart too.
@@ -246,6 +252,7 @@ mod tests {
     fn the_marker_for_checked_hints_keeps_its_stored_key() {
         assert_eq!(hints_checked(), [19]);
         assert_eq!(clock_jumps(), [20]);
+        assert_eq!(permissions_confirmed(), [21]);
     }
 
     #[test]
@@ -273,6 +280,7 @@ mod tests {
             ident(),
             clock_bound(),
             clock_jumps(),
+            permissions_confirmed(),
             lease(),
             directory(),
             cluster(),
