@@ -10,6 +10,7 @@ mod logins;
 mod restored;
 mod sdks;
 mod sizes;
+mod tokens;
 
 use std::time::Duration;
 

@@ -51,7 +51,7 @@ pub use record::{
 };
 pub use restore::{is_restore_keyspace, restore_keyspace};
 pub use retired::Retired;
-pub use users::{ANONYMOUS, Intent, ROOT, Right, Role, TokenHash, User, Users};
+pub use users::{ANONYMOUS, ExpiringToken, Intent, ROOT, Right, Role, TokenHash, User, Users};
 
 #[cfg(doc)]
 use latitude_types::KeyspaceId;

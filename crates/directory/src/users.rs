@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{KeySpan, Level, Rate};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::record::RecordError;
@@ -21,6 +22,8 @@ pub const ROOT: &str = "root";
 pub const ANONYMOUS: &str = "anonymous";
 
 const VERSION: u8 = 1;
+/// A user, followed by its expiring tokens. It needs feature level 10.
+const VERSION_WITH_EXPIRIES: u8 = 2;
 
 /// A permission that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -68,6 +71,15 @@ pub struct Role {
 /// The SHA-256 of a token.
 pub type TokenHash = [u8; 32];
 
+/// A token with an expiry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExpiringToken {
+    /// Its hash.
+    pub hash: TokenHash,
+    /// The time from which it is rejected, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+}
+
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
@@ -79,8 +91,11 @@ pub struct User {
     pub cert_subject: Option<String>,
     /// The Argon2id hash of its password, as a PHC string.
     pub password: Option<String>,
-    /// The hashes of its tokens.
+    /// The hashes of its tokens that do not expire.
     pub tokens: Vec<TokenHash>,
+    /// Its other tokens, the newest last.
+    #[serde(skip)]
+    pub expiring_tokens: Vec<ExpiringToken>,
     /// Its cluster-wide rate limit for operations.
     pub operations: Option<Rate>,
     /// Its cluster-wide rate limit for bytes read and written.
@@ -91,6 +106,11 @@ impl User {
     /// The common name of its certificates.
     pub fn subject(&self) -> &str {
         self.cert_subject.as_deref().unwrap_or(&self.name)
+    }
+
+    /// The hashes of all its tokens, also of expired ones. Those that do not expire are last.
+    pub fn all_tokens(&self) -> impl Iterator<Item = &TokenHash> {
+        self.expiring_tokens.iter().map(|token| &token.hash).chain(&self.tokens)
     }
 }
 
@@ -172,7 +192,7 @@ pub struct Users {
 
 impl Users {
     pub(crate) fn add(&mut self, user: User) {
-        self.tokens.extend(user.tokens.iter().map(|token| (*token, user.name.clone())));
+        self.tokens.extend(user.all_tokens().map(|token| (*token, user.name.clone())));
         self.subjects.entry(user.subject().to_owned()).or_default().push(user.name.clone());
         self.users.insert(user.name.clone(), user);
     }
@@ -227,35 +247,57 @@ impl Users {
     }
 }
 
-macro_rules! record {
-    ($name:ident, $what:literal) => {
-        impl $name {
-            /// Encodes the record as a value of the meta range.
-            pub fn encode(&self) -> Vec<u8> {
-                postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
-            }
-
-            /// Decodes a value of the meta range.
-            ///
-            /// # Errors
-            /// If a later version wrote it, or it is damaged.
-            pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-                let fail = |message: String| RecordError { what: $what, message };
-                match bytes {
-                    [VERSION, rest @ ..] => {
-                        postcard::from_bytes(rest).map_err(|error| fail(error.to_string()))
-                    }
-                    _ => {
-                        Err(fail(format!("this build of Latitude supports only version {VERSION}")))
-                    }
-                }
-            }
+impl User {
+    /// Encodes the record as a value of the meta range, in the lowest version that can represent it.
+    pub fn encode(&self) -> Vec<u8> {
+        match self.expiring_tokens.is_empty() {
+            true => encode(VERSION, self),
+            false => encode(VERSION_WITH_EXPIRIES, &(self, &self.expiring_tokens)),
         }
-    };
+    }
+
+    /// Decodes a value of the meta range.
+    ///
+    /// # Errors
+    /// If a later version wrote it, or it is damaged.
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        if bytes.first() == Some(&VERSION) {
+            return decode("a user", VERSION, bytes);
+        }
+        let (user, expiring_tokens) = decode::<(Self, _)>("a user", VERSION_WITH_EXPIRIES, bytes)?;
+        Ok(Self { expiring_tokens, ..user })
+    }
 }
 
-record!(User, "a user");
-record!(Role, "a role");
+impl Role {
+    /// Encodes the record as a value of the meta range.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Decodes a value of the meta range.
+    ///
+    /// # Errors
+    /// If a later version wrote it, or it is damaged.
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        decode("a role", VERSION, bytes)
+    }
+}
+
+fn encode(version: u8, record: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(record, vec![version]).expect("our records serialize")
+}
+
+fn decode<T: DeserializeOwned>(
+    what: &'static str,
+    version: u8,
+    bytes: &[u8],
+) -> Result<T, RecordError> {
+    let fail = |message: String| RecordError { what, message };
+    let unknown = || fail(format!("this build of Latitude supports versions up to {version}"));
+    let rest = bytes.strip_prefix(&[version]).ok_or_else(unknown)?;
+    postcard::from_bytes(rest).map_err(|error| fail(error.to_string()))
+}
 
 #[cfg(test)]
 mod tests {
@@ -363,6 +405,17 @@ mod tests {
         assert_eq!(users.of_subject("ada"), None);
         users.add(User { name: "shop".into(), ..User::default() });
         assert_eq!(users.of_subject("shop"), None);
+    }
+
+    #[test]
+    fn only_a_user_with_an_expiring_token_is_stored_as_version_2() {
+        let mut user = User { name: "ada".into(), tokens: vec![[7; 32]], ..User::default() };
+        let fields = format!("0361646100000001{}0000", "07".repeat(32));
+        assert_eq!(hex::encode(user.encode()), format!("01{fields}"));
+        assert_eq!(User::decode(&user.encode()), Ok(user.clone()));
+        user.expiring_tokens.push(ExpiringToken { hash: [8; 32], expires_at_ms: 300 });
+        assert_eq!(hex::encode(user.encode()), format!("02{fields}01{}ac02", "08".repeat(32)));
+        assert_eq!(User::decode(&user.encode()), Ok(user));
     }
 
     #[test]

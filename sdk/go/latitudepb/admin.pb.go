@@ -564,7 +564,7 @@ func (x SetUserRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetUserRequest_Change.Descriptor instead.
 func (SetUserRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85, 0}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86, 0}
 }
 
 type InitRequest struct {
@@ -6537,8 +6537,10 @@ type User struct {
 	// The common name of its certificates. Empty: the user's name.
 	CertSubject string `protobuf:"bytes,5,opt,name=cert_subject,json=certSubject,proto3" json:"cert_subject,omitempty"`
 	// The rate limits for operations and for bytes. Absent: no limit.
-	Operations    *Rate `protobuf:"bytes,6,opt,name=operations,proto3" json:"operations,omitempty"`
-	Bytes         *Rate `protobuf:"bytes,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Operations *Rate `protobuf:"bytes,6,opt,name=operations,proto3" json:"operations,omitempty"`
+	Bytes      *Rate `protobuf:"bytes,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Those of its tokens that expire or have expired, the newest last.
+	TokenExpiries []*TokenExpiry `protobuf:"bytes,8,rep,name=token_expiries,json=tokenExpiries,proto3" json:"token_expiries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6622,6 +6624,67 @@ func (x *User) GetBytes() *Rate {
 	return nil
 }
 
+func (x *User) GetTokenExpiries() []*TokenExpiry {
+	if x != nil {
+		return x.TokenExpiries
+	}
+	return nil
+}
+
+type TokenExpiry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in `token_ids`.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// In milliseconds since the Unix epoch.
+	AtUnixMs      uint64 `protobuf:"varint,2,opt,name=at_unix_ms,json=atUnixMs,proto3" json:"at_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TokenExpiry) Reset() {
+	*x = TokenExpiry{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TokenExpiry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TokenExpiry) ProtoMessage() {}
+
+func (x *TokenExpiry) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TokenExpiry.ProtoReflect.Descriptor instead.
+func (*TokenExpiry) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *TokenExpiry) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *TokenExpiry) GetAtUnixMs() uint64 {
+	if x != nil {
+		return x.AtUnixMs
+	}
+	return 0
+}
+
 // A role: the rights that it grants, and the data that they apply to.
 type RoleGrant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6640,7 +6703,7 @@ type RoleGrant struct {
 
 func (x *RoleGrant) Reset() {
 	*x = RoleGrant{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6652,7 +6715,7 @@ func (x *RoleGrant) String() string {
 func (*RoleGrant) ProtoMessage() {}
 
 func (x *RoleGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6665,7 +6728,7 @@ func (x *RoleGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleGrant.ProtoReflect.Descriptor instead.
 func (*RoleGrant) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RoleGrant) GetName() string {
@@ -6717,15 +6780,18 @@ type SetUserRequest struct {
 	// Absent: unchanged. Empty: the user's name.
 	CertSubject *string `protobuf:"bytes,7,opt,name=cert_subject,json=certSubject,proto3,oneof" json:"cert_subject,omitempty"`
 	// The rate limits for operations and for bytes. Absent: unchanged. A count of 0 removes the limit.
-	Operations    *Rate `protobuf:"bytes,8,opt,name=operations,proto3" json:"operations,omitempty"`
-	Bytes         *Rate `protobuf:"bytes,9,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Operations *Rate `protobuf:"bytes,8,opt,name=operations,proto3" json:"operations,omitempty"`
+	Bytes      *Rate `protobuf:"bytes,9,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Creates a token that expires after this many milliseconds: from 1 ms to 3650 days. It needs feature level 10.
+	// Do not set `new_token` too: a node of 0.6 would then create a token without an expiry.
+	NewTokenTtlMs *uint64 `protobuf:"varint,10,opt,name=new_token_ttl_ms,json=newTokenTtlMs,proto3,oneof" json:"new_token_ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6737,7 +6803,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6750,7 +6816,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6816,19 +6882,28 @@ func (x *SetUserRequest) GetBytes() *Rate {
 	return nil
 }
 
+func (x *SetUserRequest) GetNewTokenTtlMs() uint64 {
+	if x != nil && x.NewTokenTtlMs != nil {
+		return *x.NewTokenTtlMs
+	}
+	return 0
+}
+
 type SetUserReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The updated user. Absent if it was removed.
 	User *User `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	// The new token. It cannot be retrieved later, because the cluster stores only its hash.
-	Token         string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Token string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	// The nodes that have not confirmed the change. They may use the old state for their `--permissions-max-age`.
+	UnconfirmedNodes []uint32 `protobuf:"varint,3,rep,packed,name=unconfirmed_nodes,json=unconfirmedNodes,proto3" json:"unconfirmed_nodes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SetUserReply) Reset() {
 	*x = SetUserReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6840,7 +6915,7 @@ func (x *SetUserReply) String() string {
 func (*SetUserReply) ProtoMessage() {}
 
 func (x *SetUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6853,7 +6928,7 @@ func (x *SetUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserReply.ProtoReflect.Descriptor instead.
 func (*SetUserReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SetUserReply) GetUser() *User {
@@ -6870,6 +6945,13 @@ func (x *SetUserReply) GetToken() string {
 	return ""
 }
 
+func (x *SetUserReply) GetUnconfirmedNodes() []uint32 {
+	if x != nil {
+		return x.UnconfirmedNodes
+	}
+	return nil
+}
+
 type SetRoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  *RoleGrant             `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
@@ -6883,7 +6965,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6895,7 +6977,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6908,7 +6990,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetRoleRequest) GetRole() *RoleGrant {
@@ -6940,7 +7022,7 @@ type SetRoleReply struct {
 
 func (x *SetRoleReply) Reset() {
 	*x = SetRoleReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +7034,7 @@ func (x *SetRoleReply) String() string {
 func (*SetRoleReply) ProtoMessage() {}
 
 func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +7047,7 @@ func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleReply.ProtoReflect.Descriptor instead.
 func (*SetRoleReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ListUsersRequest struct {
@@ -6976,7 +7058,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6988,7 +7070,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7001,7 +7083,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type ListUsersReply struct {
@@ -7014,7 +7096,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7026,7 +7108,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7039,7 +7121,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -7066,7 +7148,7 @@ type ExportKeyspacesRequest struct {
 
 func (x *ExportKeyspacesRequest) Reset() {
 	*x = ExportKeyspacesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7078,7 +7160,7 @@ func (x *ExportKeyspacesRequest) String() string {
 func (*ExportKeyspacesRequest) ProtoMessage() {}
 
 func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7091,7 +7173,7 @@ func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExportKeyspacesRequest) GetCheck() *CreateKeyspaceRequest {
@@ -7110,7 +7192,7 @@ type ExportKeyspacesReply struct {
 
 func (x *ExportKeyspacesReply) Reset() {
 	*x = ExportKeyspacesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7122,7 +7204,7 @@ func (x *ExportKeyspacesReply) String() string {
 func (*ExportKeyspacesReply) ProtoMessage() {}
 
 func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7135,7 +7217,7 @@ func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesReply.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ExportKeyspacesReply) GetKeyspaces() []*ExportedKeyspace {
@@ -7157,7 +7239,7 @@ type ExportedKeyspace struct {
 
 func (x *ExportedKeyspace) Reset() {
 	*x = ExportedKeyspace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7169,7 +7251,7 @@ func (x *ExportedKeyspace) String() string {
 func (*ExportedKeyspace) ProtoMessage() {}
 
 func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7182,7 +7264,7 @@ func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportedKeyspace.ProtoReflect.Descriptor instead.
 func (*ExportedKeyspace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ExportedKeyspace) GetKeyspaceId() uint32 {
@@ -7207,7 +7289,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7219,7 +7301,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7232,7 +7314,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 // Roles, and users with their credentials.
@@ -7246,7 +7328,7 @@ type Accounts struct {
 
 func (x *Accounts) Reset() {
 	*x = Accounts{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7258,7 +7340,7 @@ func (x *Accounts) String() string {
 func (*Accounts) ProtoMessage() {}
 
 func (x *Accounts) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7271,7 +7353,7 @@ func (x *Accounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Accounts.ProtoReflect.Descriptor instead.
 func (*Accounts) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Accounts) GetRoles() []*RoleGrant {
@@ -7290,19 +7372,21 @@ func (x *Accounts) GetUsers() []*Account {
 
 type Account struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ImportUsers ignores `has_password` and `token_ids`.
+	// ImportUsers ignores `has_password`, `token_ids` and `token_expiries`.
 	User *User `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	// The Argon2id hash of the password, as a PHC string. Empty: no password.
 	PasswordHash string `protobuf:"bytes,2,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
-	// The SHA-256 of each token.
-	TokenHashes   [][]byte `protobuf:"bytes,3,rep,name=token_hashes,json=tokenHashes,proto3" json:"token_hashes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The SHA-256 of each token that does not expire.
+	TokenHashes [][]byte `protobuf:"bytes,3,rep,name=token_hashes,json=tokenHashes,proto3" json:"token_hashes,omitempty"`
+	// The other tokens. They have their own field, so that a program of 0.6 drops such a token, and not its expiry.
+	ExpiringTokens []*ExpiringToken `protobuf:"bytes,4,rep,name=expiring_tokens,json=expiringTokens,proto3" json:"expiring_tokens,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7314,7 +7398,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7327,7 +7411,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Account) GetUser() *User {
@@ -7351,6 +7435,67 @@ func (x *Account) GetTokenHashes() [][]byte {
 	return nil
 }
 
+func (x *Account) GetExpiringTokens() []*ExpiringToken {
+	if x != nil {
+		return x.ExpiringTokens
+	}
+	return nil
+}
+
+type ExpiringToken struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The SHA-256 of the token.
+	Hash []byte `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	// In milliseconds since the Unix epoch.
+	ExpiresAtUnixMs uint64 `protobuf:"varint,2,opt,name=expires_at_unix_ms,json=expiresAtUnixMs,proto3" json:"expires_at_unix_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ExpiringToken) Reset() {
+	*x = ExpiringToken{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpiringToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpiringToken) ProtoMessage() {}
+
+func (x *ExpiringToken) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpiringToken.ProtoReflect.Descriptor instead.
+func (*ExpiringToken) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *ExpiringToken) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *ExpiringToken) GetExpiresAtUnixMs() uint64 {
+	if x != nil {
+		return x.ExpiresAtUnixMs
+	}
+	return 0
+}
+
 type ImportUsersReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The users that exist with other roles, credentials or limits. They were not changed.
@@ -7361,7 +7506,7 @@ type ImportUsersReply struct {
 
 func (x *ImportUsersReply) Reset() {
 	*x = ImportUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7373,7 +7518,7 @@ func (x *ImportUsersReply) String() string {
 func (*ImportUsersReply) ProtoMessage() {}
 
 func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7386,7 +7531,7 @@ func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersReply.ProtoReflect.Descriptor instead.
 func (*ImportUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ImportUsersReply) GetKept() []string {
@@ -7404,7 +7549,7 @@ type SurveyStoreRequest struct {
 
 func (x *SurveyStoreRequest) Reset() {
 	*x = SurveyStoreRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7561,7 @@ func (x *SurveyStoreRequest) String() string {
 func (*SurveyStoreRequest) ProtoMessage() {}
 
 func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7574,7 @@ func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStoreRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 type SurveyStoreReply struct {
@@ -7442,7 +7587,7 @@ type SurveyStoreReply struct {
 
 func (x *SurveyStoreReply) Reset() {
 	*x = SurveyStoreReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7454,7 +7599,7 @@ func (x *SurveyStoreReply) String() string {
 func (*SurveyStoreReply) ProtoMessage() {}
 
 func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7467,7 +7612,7 @@ func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreReply.ProtoReflect.Descriptor instead.
 func (*SurveyStoreReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SurveyStoreReply) GetSurvey() []byte {
@@ -7489,7 +7634,7 @@ type ApplyRecoveryRequest struct {
 
 func (x *ApplyRecoveryRequest) Reset() {
 	*x = ApplyRecoveryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7501,7 +7646,7 @@ func (x *ApplyRecoveryRequest) String() string {
 func (*ApplyRecoveryRequest) ProtoMessage() {}
 
 func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7514,7 +7659,7 @@ func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ApplyRecoveryRequest) GetPlan() []byte {
@@ -7539,7 +7684,7 @@ type ApplyRecoveryReply struct {
 
 func (x *ApplyRecoveryReply) Reset() {
 	*x = ApplyRecoveryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7551,7 +7696,7 @@ func (x *ApplyRecoveryReply) String() string {
 func (*ApplyRecoveryReply) ProtoMessage() {}
 
 func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7564,7 +7709,7 @@ func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryReply.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 type ListTransactionsRequest struct {
@@ -7575,7 +7720,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7732,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7745,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 type ListTransactionsReply struct {
@@ -7615,7 +7760,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7627,7 +7772,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7640,7 +7785,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*OpenTransaction {
@@ -7678,7 +7823,7 @@ type OpenTransaction struct {
 
 func (x *OpenTransaction) Reset() {
 	*x = OpenTransaction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7690,7 +7835,7 @@ func (x *OpenTransaction) String() string {
 func (*OpenTransaction) ProtoMessage() {}
 
 func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7703,7 +7848,7 @@ func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenTransaction.ProtoReflect.Descriptor instead.
 func (*OpenTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *OpenTransaction) GetId() string {
@@ -7772,7 +7917,7 @@ type TransactionKey struct {
 
 func (x *TransactionKey) Reset() {
 	*x = TransactionKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7784,7 +7929,7 @@ func (x *TransactionKey) String() string {
 func (*TransactionKey) ProtoMessage() {}
 
 func (x *TransactionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7797,7 +7942,7 @@ func (x *TransactionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionKey.ProtoReflect.Descriptor instead.
 func (*TransactionKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *TransactionKey) GetKeyspace() string {
@@ -7846,7 +7991,7 @@ type AwaitedRange struct {
 
 func (x *AwaitedRange) Reset() {
 	*x = AwaitedRange{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7858,7 +8003,7 @@ func (x *AwaitedRange) String() string {
 func (*AwaitedRange) ProtoMessage() {}
 
 func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7871,7 +8016,7 @@ func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitedRange.ProtoReflect.Descriptor instead.
 func (*AwaitedRange) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *AwaitedRange) GetRangeId() uint64 {
@@ -7899,7 +8044,7 @@ type StoppedFold struct {
 
 func (x *StoppedFold) Reset() {
 	*x = StoppedFold{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7911,7 +8056,7 @@ func (x *StoppedFold) String() string {
 func (*StoppedFold) ProtoMessage() {}
 
 func (x *StoppedFold) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7924,7 +8069,7 @@ func (x *StoppedFold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoppedFold.ProtoReflect.Descriptor instead.
 func (*StoppedFold) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *StoppedFold) GetRangeId() uint64 {
@@ -7955,7 +8100,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7967,7 +8112,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7980,7 +8125,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListEventsRequest) GetAgeMaxMs() uint64 {
@@ -8015,7 +8160,7 @@ type ListEventsReply struct {
 
 func (x *ListEventsReply) Reset() {
 	*x = ListEventsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8027,7 +8172,7 @@ func (x *ListEventsReply) String() string {
 func (*ListEventsReply) ProtoMessage() {}
 
 func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8040,7 +8185,7 @@ func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsReply.ProtoReflect.Descriptor instead.
 func (*ListEventsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ListEventsReply) GetEvents() []*ClusterEvent {
@@ -8072,7 +8217,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8229,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8242,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ClusterEvent) GetNode() uint32 {
@@ -8139,7 +8284,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8151,7 +8296,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8164,7 +8309,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *MissingNode) GetNode() uint32 {
@@ -8191,7 +8336,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8203,7 +8348,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8216,7 +8361,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HistoryRequest) GetLatencies() bool {
@@ -8239,7 +8384,7 @@ type HistoryReply struct {
 
 func (x *HistoryReply) Reset() {
 	*x = HistoryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8251,7 +8396,7 @@ func (x *HistoryReply) String() string {
 func (*HistoryReply) ProtoMessage() {}
 
 func (x *HistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8264,7 +8409,7 @@ func (x *HistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryReply.ProtoReflect.Descriptor instead.
 func (*HistoryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *HistoryReply) GetSamples() []*HistorySample {
@@ -8305,7 +8450,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8317,7 +8462,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8330,7 +8475,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *HistorySample) GetFromUnixMs() uint64 {
@@ -8378,7 +8523,7 @@ type ErrorCount struct {
 
 func (x *ErrorCount) Reset() {
 	*x = ErrorCount{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8390,7 +8535,7 @@ func (x *ErrorCount) String() string {
 func (*ErrorCount) ProtoMessage() {}
 
 func (x *ErrorCount) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8403,7 +8548,7 @@ func (x *ErrorCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorCount.ProtoReflect.Descriptor instead.
 func (*ErrorCount) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ErrorCount) GetReason() string {
@@ -8430,7 +8575,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8442,7 +8587,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8455,7 +8600,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DiagnoseRequest) GetNode() uint32 {
@@ -8479,7 +8624,7 @@ type DiagnoseReply struct {
 
 func (x *DiagnoseReply) Reset() {
 	*x = DiagnoseReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8491,7 +8636,7 @@ func (x *DiagnoseReply) String() string {
 func (*DiagnoseReply) ProtoMessage() {}
 
 func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8504,7 +8649,7 @@ func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseReply.ProtoReflect.Descriptor instead.
 func (*DiagnoseReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DiagnoseReply) GetStatus() *StatusReply {
@@ -8547,7 +8692,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8559,7 +8704,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8572,7 +8717,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ConfigureRequest) GetNode() uint32 {
@@ -8600,7 +8745,7 @@ type ConfigureReply struct {
 
 func (x *ConfigureReply) Reset() {
 	*x = ConfigureReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8612,7 +8757,7 @@ func (x *ConfigureReply) String() string {
 func (*ConfigureReply) ProtoMessage() {}
 
 func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8625,7 +8770,7 @@ func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureReply.ProtoReflect.Descriptor instead.
 func (*ConfigureReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ConfigureReply) GetNodes() []*NodeSettings {
@@ -8652,7 +8797,7 @@ type NodeSettings struct {
 
 func (x *NodeSettings) Reset() {
 	*x = NodeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8664,7 +8809,7 @@ func (x *NodeSettings) String() string {
 func (*NodeSettings) ProtoMessage() {}
 
 func (x *NodeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8677,7 +8822,7 @@ func (x *NodeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSettings.ProtoReflect.Descriptor instead.
 func (*NodeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *NodeSettings) GetNode() uint32 {
@@ -8708,7 +8853,7 @@ type RuntimeSettings struct {
 
 func (x *RuntimeSettings) Reset() {
 	*x = RuntimeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8720,7 +8865,7 @@ func (x *RuntimeSettings) String() string {
 func (*RuntimeSettings) ProtoMessage() {}
 
 func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8733,7 +8878,7 @@ func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSettings.ProtoReflect.Descriptor instead.
 func (*RuntimeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *RuntimeSettings) GetLogLevel() string {
@@ -8786,7 +8931,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8798,7 +8943,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8811,7 +8956,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RecordBackupRequest) GetPlace() string {
@@ -8850,7 +8995,7 @@ type RecordBackupReply struct {
 
 func (x *RecordBackupReply) Reset() {
 	*x = RecordBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8862,7 +9007,7 @@ func (x *RecordBackupReply) String() string {
 func (*RecordBackupReply) ProtoMessage() {}
 
 func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8875,7 +9020,7 @@ func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupReply.ProtoReflect.Descriptor instead.
 func (*RecordBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 type ForgetBackupRequest struct {
@@ -8887,7 +9032,7 @@ type ForgetBackupRequest struct {
 
 func (x *ForgetBackupRequest) Reset() {
 	*x = ForgetBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8899,7 +9044,7 @@ func (x *ForgetBackupRequest) String() string {
 func (*ForgetBackupRequest) ProtoMessage() {}
 
 func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8912,7 +9057,7 @@ func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ForgetBackupRequest) GetPlace() string {
@@ -8932,7 +9077,7 @@ type ForgetBackupReply struct {
 
 func (x *ForgetBackupReply) Reset() {
 	*x = ForgetBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8944,7 +9089,7 @@ func (x *ForgetBackupReply) String() string {
 func (*ForgetBackupReply) ProtoMessage() {}
 
 func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8957,7 +9102,7 @@ func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupReply.ProtoReflect.Descriptor instead.
 func (*ForgetBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ForgetBackupReply) GetFound() bool {
@@ -8984,7 +9129,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8996,7 +9141,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9009,7 +9154,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *BackupStatus) GetPlace() string {
@@ -9065,7 +9210,7 @@ type ConsumerLag struct {
 
 func (x *ConsumerLag) Reset() {
 	*x = ConsumerLag{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[127]
+	mi := &file_latitude_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9077,7 +9222,7 @@ func (x *ConsumerLag) String() string {
 func (*ConsumerLag) ProtoMessage() {}
 
 func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[127]
+	mi := &file_latitude_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9090,7 +9235,7 @@ func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerLag.ProtoReflect.Descriptor instead.
 func (*ConsumerLag) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ConsumerLag) GetName() string {
@@ -9639,7 +9784,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x04rows\x18\a \x01(\x04R\x04rows\x12\x12\n" +
 	"\x04keys\x18\b \x01(\x04R\x04keys\x12\x10\n" +
 	"\x03why\x18\t \x01(\tR\x03whyB\v\n" +
-	"\t_checksum\"\xef\x01\n" +
+	"\t_checksum\"\xb0\x02\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12!\n" +
@@ -9649,13 +9794,18 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"operations\x18\x06 \x01(\v2\x11.latitude.v1.RateR\n" +
 	"operations\x12'\n" +
-	"\x05bytes\x18\a \x01(\v2\x11.latitude.v1.RateR\x05bytes\"\x9c\x01\n" +
+	"\x05bytes\x18\a \x01(\v2\x11.latitude.v1.RateR\x05bytes\x12?\n" +
+	"\x0etoken_expiries\x18\b \x03(\v2\x18.latitude.v1.TokenExpiryR\rtokenExpiries\";\n" +
+	"\vTokenExpiry\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
+	"\n" +
+	"at_unix_ms\x18\x02 \x01(\x04R\batUnixMs\"\x9c\x01\n" +
 	"\tRoleGrant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06rights\x18\x02 \x03(\tR\x06rights\x12\x1a\n" +
 	"\bkeyspace\x18\x03 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06prefix\x18\x04 \x01(\fR\x06prefix\x12/\n" +
-	"\tmax_level\x18\x05 \x01(\x0e2\x12.latitude.v1.LevelR\bmaxLevel\"\xfa\x03\n" +
+	"\tmax_level\x18\x05 \x01(\x0e2\x12.latitude.v1.LevelR\bmaxLevel\"\xbd\x04\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12:\n" +
 	"\x06change\x18\x02 \x01(\x0e2\".latitude.v1.SetUserRequest.ChangeR\x06change\x12\x14\n" +
@@ -9667,7 +9817,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"operations\x18\b \x01(\v2\x11.latitude.v1.RateR\n" +
 	"operations\x12'\n" +
-	"\x05bytes\x18\t \x01(\v2\x11.latitude.v1.RateR\x05bytes\"}\n" +
+	"\x05bytes\x18\t \x01(\v2\x11.latitude.v1.RateR\x05bytes\x12,\n" +
+	"\x10new_token_ttl_ms\x18\n" +
+	" \x01(\x04H\x02R\rnewTokenTtlMs\x88\x01\x01\"}\n" +
 	"\x06Change\x12\x16\n" +
 	"\x12CHANGE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rCHANGE_CREATE\x10\x01\x12\x10\n" +
@@ -9676,10 +9828,12 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\rCHANGE_REMOVE\x10\x04\x12\x10\n" +
 	"\fCHANGE_ALTER\x10\x05B\v\n" +
 	"\t_passwordB\x0f\n" +
-	"\r_cert_subject\"K\n" +
+	"\r_cert_subjectB\x13\n" +
+	"\x11_new_token_ttl_ms\"x\n" +
 	"\fSetUserReply\x12%\n" +
 	"\x04user\x18\x01 \x01(\v2\x11.latitude.v1.UserR\x04user\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\tR\x05token\"n\n" +
+	"\x05token\x18\x02 \x01(\tR\x05token\x12+\n" +
+	"\x11unconfirmed_nodes\x18\x03 \x03(\rR\x10unconfirmedNodes\"n\n" +
 	"\x0eSetRoleRequest\x12*\n" +
 	"\x04role\x18\x01 \x01(\v2\x16.latitude.v1.RoleGrantR\x04role\x12\x16\n" +
 	"\x06remove\x18\x02 \x01(\bR\x06remove\x12\x18\n" +
@@ -9700,11 +9854,15 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x12ExportUsersRequest\"d\n" +
 	"\bAccounts\x12,\n" +
 	"\x05roles\x18\x01 \x03(\v2\x16.latitude.v1.RoleGrantR\x05roles\x12*\n" +
-	"\x05users\x18\x02 \x03(\v2\x14.latitude.v1.AccountR\x05users\"x\n" +
+	"\x05users\x18\x02 \x03(\v2\x14.latitude.v1.AccountR\x05users\"\xbd\x01\n" +
 	"\aAccount\x12%\n" +
 	"\x04user\x18\x01 \x01(\v2\x11.latitude.v1.UserR\x04user\x12#\n" +
 	"\rpassword_hash\x18\x02 \x01(\tR\fpasswordHash\x12!\n" +
-	"\ftoken_hashes\x18\x03 \x03(\fR\vtokenHashes\"&\n" +
+	"\ftoken_hashes\x18\x03 \x03(\fR\vtokenHashes\x12C\n" +
+	"\x0fexpiring_tokens\x18\x04 \x03(\v2\x1a.latitude.v1.ExpiringTokenR\x0eexpiringTokens\"P\n" +
+	"\rExpiringToken\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\x12+\n" +
+	"\x12expires_at_unix_ms\x18\x02 \x01(\x04R\x0fexpiresAtUnixMs\"&\n" +
 	"\x10ImportUsersReply\x12\x12\n" +
 	"\x04kept\x18\x01 \x03(\tR\x04kept\"\x14\n" +
 	"\x12SurveyStoreRequest\"*\n" +
@@ -9938,7 +10096,7 @@ func file_latitude_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
+var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
 var file_latitude_v1_admin_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: latitude.v1.NodeState
 	(HeldBack)(0),                   // 1: latitude.v1.HeldBack
@@ -10033,60 +10191,62 @@ var file_latitude_v1_admin_proto_goTypes = []any{
 	(*AuditReply)(nil),              // 90: latitude.v1.AuditReply
 	(*ReplicaAudit)(nil),            // 91: latitude.v1.ReplicaAudit
 	(*User)(nil),                    // 92: latitude.v1.User
-	(*RoleGrant)(nil),               // 93: latitude.v1.RoleGrant
-	(*SetUserRequest)(nil),          // 94: latitude.v1.SetUserRequest
-	(*SetUserReply)(nil),            // 95: latitude.v1.SetUserReply
-	(*SetRoleRequest)(nil),          // 96: latitude.v1.SetRoleRequest
-	(*SetRoleReply)(nil),            // 97: latitude.v1.SetRoleReply
-	(*ListUsersRequest)(nil),        // 98: latitude.v1.ListUsersRequest
-	(*ListUsersReply)(nil),          // 99: latitude.v1.ListUsersReply
-	(*ExportKeyspacesRequest)(nil),  // 100: latitude.v1.ExportKeyspacesRequest
-	(*ExportKeyspacesReply)(nil),    // 101: latitude.v1.ExportKeyspacesReply
-	(*ExportedKeyspace)(nil),        // 102: latitude.v1.ExportedKeyspace
-	(*ExportUsersRequest)(nil),      // 103: latitude.v1.ExportUsersRequest
-	(*Accounts)(nil),                // 104: latitude.v1.Accounts
-	(*Account)(nil),                 // 105: latitude.v1.Account
-	(*ImportUsersReply)(nil),        // 106: latitude.v1.ImportUsersReply
-	(*SurveyStoreRequest)(nil),      // 107: latitude.v1.SurveyStoreRequest
-	(*SurveyStoreReply)(nil),        // 108: latitude.v1.SurveyStoreReply
-	(*ApplyRecoveryRequest)(nil),    // 109: latitude.v1.ApplyRecoveryRequest
-	(*ApplyRecoveryReply)(nil),      // 110: latitude.v1.ApplyRecoveryReply
-	(*ListTransactionsRequest)(nil), // 111: latitude.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),   // 112: latitude.v1.ListTransactionsReply
-	(*OpenTransaction)(nil),         // 113: latitude.v1.OpenTransaction
-	(*TransactionKey)(nil),          // 114: latitude.v1.TransactionKey
-	(*AwaitedRange)(nil),            // 115: latitude.v1.AwaitedRange
-	(*StoppedFold)(nil),             // 116: latitude.v1.StoppedFold
-	(*ListEventsRequest)(nil),       // 117: latitude.v1.ListEventsRequest
-	(*ListEventsReply)(nil),         // 118: latitude.v1.ListEventsReply
-	(*ClusterEvent)(nil),            // 119: latitude.v1.ClusterEvent
-	(*MissingNode)(nil),             // 120: latitude.v1.MissingNode
-	(*HistoryRequest)(nil),          // 121: latitude.v1.HistoryRequest
-	(*HistoryReply)(nil),            // 122: latitude.v1.HistoryReply
-	(*HistorySample)(nil),           // 123: latitude.v1.HistorySample
-	(*ErrorCount)(nil),              // 124: latitude.v1.ErrorCount
-	(*DiagnoseRequest)(nil),         // 125: latitude.v1.DiagnoseRequest
-	(*DiagnoseReply)(nil),           // 126: latitude.v1.DiagnoseReply
-	(*ConfigureRequest)(nil),        // 127: latitude.v1.ConfigureRequest
-	(*ConfigureReply)(nil),          // 128: latitude.v1.ConfigureReply
-	(*NodeSettings)(nil),            // 129: latitude.v1.NodeSettings
-	(*RuntimeSettings)(nil),         // 130: latitude.v1.RuntimeSettings
-	(*RecordBackupRequest)(nil),     // 131: latitude.v1.RecordBackupRequest
-	(*RecordBackupReply)(nil),       // 132: latitude.v1.RecordBackupReply
-	(*ForgetBackupRequest)(nil),     // 133: latitude.v1.ForgetBackupRequest
-	(*ForgetBackupReply)(nil),       // 134: latitude.v1.ForgetBackupReply
-	(*BackupStatus)(nil),            // 135: latitude.v1.BackupStatus
-	(*ConsumerLag)(nil),             // 136: latitude.v1.ConsumerLag
-	(Level)(0),                      // 137: latitude.v1.Level
-	(Role)(0),                       // 138: latitude.v1.Role
-	(*Rate)(nil),                    // 139: latitude.v1.Rate
+	(*TokenExpiry)(nil),             // 93: latitude.v1.TokenExpiry
+	(*RoleGrant)(nil),               // 94: latitude.v1.RoleGrant
+	(*SetUserRequest)(nil),          // 95: latitude.v1.SetUserRequest
+	(*SetUserReply)(nil),            // 96: latitude.v1.SetUserReply
+	(*SetRoleRequest)(nil),          // 97: latitude.v1.SetRoleRequest
+	(*SetRoleReply)(nil),            // 98: latitude.v1.SetRoleReply
+	(*ListUsersRequest)(nil),        // 99: latitude.v1.ListUsersRequest
+	(*ListUsersReply)(nil),          // 100: latitude.v1.ListUsersReply
+	(*ExportKeyspacesRequest)(nil),  // 101: latitude.v1.ExportKeyspacesRequest
+	(*ExportKeyspacesReply)(nil),    // 102: latitude.v1.ExportKeyspacesReply
+	(*ExportedKeyspace)(nil),        // 103: latitude.v1.ExportedKeyspace
+	(*ExportUsersRequest)(nil),      // 104: latitude.v1.ExportUsersRequest
+	(*Accounts)(nil),                // 105: latitude.v1.Accounts
+	(*Account)(nil),                 // 106: latitude.v1.Account
+	(*ExpiringToken)(nil),           // 107: latitude.v1.ExpiringToken
+	(*ImportUsersReply)(nil),        // 108: latitude.v1.ImportUsersReply
+	(*SurveyStoreRequest)(nil),      // 109: latitude.v1.SurveyStoreRequest
+	(*SurveyStoreReply)(nil),        // 110: latitude.v1.SurveyStoreReply
+	(*ApplyRecoveryRequest)(nil),    // 111: latitude.v1.ApplyRecoveryRequest
+	(*ApplyRecoveryReply)(nil),      // 112: latitude.v1.ApplyRecoveryReply
+	(*ListTransactionsRequest)(nil), // 113: latitude.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),   // 114: latitude.v1.ListTransactionsReply
+	(*OpenTransaction)(nil),         // 115: latitude.v1.OpenTransaction
+	(*TransactionKey)(nil),          // 116: latitude.v1.TransactionKey
+	(*AwaitedRange)(nil),            // 117: latitude.v1.AwaitedRange
+	(*StoppedFold)(nil),             // 118: latitude.v1.StoppedFold
+	(*ListEventsRequest)(nil),       // 119: latitude.v1.ListEventsRequest
+	(*ListEventsReply)(nil),         // 120: latitude.v1.ListEventsReply
+	(*ClusterEvent)(nil),            // 121: latitude.v1.ClusterEvent
+	(*MissingNode)(nil),             // 122: latitude.v1.MissingNode
+	(*HistoryRequest)(nil),          // 123: latitude.v1.HistoryRequest
+	(*HistoryReply)(nil),            // 124: latitude.v1.HistoryReply
+	(*HistorySample)(nil),           // 125: latitude.v1.HistorySample
+	(*ErrorCount)(nil),              // 126: latitude.v1.ErrorCount
+	(*DiagnoseRequest)(nil),         // 127: latitude.v1.DiagnoseRequest
+	(*DiagnoseReply)(nil),           // 128: latitude.v1.DiagnoseReply
+	(*ConfigureRequest)(nil),        // 129: latitude.v1.ConfigureRequest
+	(*ConfigureReply)(nil),          // 130: latitude.v1.ConfigureReply
+	(*NodeSettings)(nil),            // 131: latitude.v1.NodeSettings
+	(*RuntimeSettings)(nil),         // 132: latitude.v1.RuntimeSettings
+	(*RecordBackupRequest)(nil),     // 133: latitude.v1.RecordBackupRequest
+	(*RecordBackupReply)(nil),       // 134: latitude.v1.RecordBackupReply
+	(*ForgetBackupRequest)(nil),     // 135: latitude.v1.ForgetBackupRequest
+	(*ForgetBackupReply)(nil),       // 136: latitude.v1.ForgetBackupReply
+	(*BackupStatus)(nil),            // 137: latitude.v1.BackupStatus
+	(*ConsumerLag)(nil),             // 138: latitude.v1.ConsumerLag
+	(Level)(0),                      // 139: latitude.v1.Level
+	(Role)(0),                       // 140: latitude.v1.Role
+	(*Rate)(nil),                    // 141: latitude.v1.Rate
 }
 var file_latitude_v1_admin_proto_depIdxs = []int32{
 	20,  // 0: latitude.v1.InitReply.nodes:type_name -> latitude.v1.NodeStatus
 	20,  // 1: latitude.v1.StatusReply.nodes:type_name -> latitude.v1.NodeStatus
 	13,  // 2: latitude.v1.StatusReply.health:type_name -> latitude.v1.ClusterHealth
-	135, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
-	136, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
+	137, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
+	138, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
 	17,  // 5: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
 	16,  // 6: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
 	15,  // 7: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
@@ -10104,14 +10264,14 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	32,  // 19: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
 	3,   // 20: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
 	33,  // 21: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
-	137, // 22: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	139, // 22: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
 	33,  // 23: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
 	83,  // 24: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
 	38,  // 25: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
 	38,  // 26: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
 	3,   // 27: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
 	33,  // 28: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
-	137, // 29: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
+	139, // 29: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
 	33,  // 30: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
 	47,  // 31: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
 	4,   // 32: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
@@ -10128,7 +10288,7 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	61,  // 43: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
 	61,  // 44: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
 	63,  // 45: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
-	137, // 46: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
+	139, // 46: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
 	61,  // 47: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
 	64,  // 48: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
 	5,   // 49: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
@@ -10139,13 +10299,13 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	71,  // 54: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
 	74,  // 55: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
 	60,  // 56: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
-	137, // 57: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
+	139, // 57: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
 	75,  // 58: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
 	0,   // 59: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
 	20,  // 60: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
 	81,  // 61: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
 	81,  // 62: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
-	137, // 63: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	139, // 63: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
 	33,  // 64: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
 	38,  // 65: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
 	6,   // 66: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
@@ -10154,127 +10314,129 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	83,  // 69: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
 	91,  // 70: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
 	7,   // 71: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
-	138, // 72: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
-	139, // 73: latitude.v1.User.operations:type_name -> latitude.v1.Rate
-	139, // 74: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
-	137, // 75: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
-	8,   // 76: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
-	139, // 77: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
-	139, // 78: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
-	92,  // 79: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
-	93,  // 80: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
-	92,  // 81: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
-	93,  // 82: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
-	34,  // 83: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
-	102, // 84: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
-	34,  // 85: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
-	93,  // 86: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
-	105, // 87: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
-	92,  // 88: latitude.v1.Account.user:type_name -> latitude.v1.User
-	113, // 89: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
-	114, // 90: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
-	115, // 91: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
-	116, // 92: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
-	119, // 93: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
-	120, // 94: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
-	123, // 95: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
-	120, // 96: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
-	63,  // 97: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
-	124, // 98: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
-	124, // 99: latitude.v1.HistorySample.conflicts:type_name -> latitude.v1.ErrorCount
-	12,  // 100: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
-	130, // 101: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
-	130, // 102: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
-	129, // 103: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
-	120, // 104: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
-	130, // 105: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
-	9,   // 106: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
-	11,  // 107: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
-	18,  // 108: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
-	21,  // 109: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
-	23,  // 110: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
-	111, // 111: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
-	26,  // 112: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
-	29,  // 113: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
-	34,  // 114: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
-	36,  // 115: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
-	39,  // 116: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
-	41,  // 117: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
-	43,  // 118: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
-	45,  // 119: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
-	48,  // 120: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
-	50,  // 121: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
-	52,  // 122: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
-	57,  // 123: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
-	69,  // 124: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
-	72,  // 125: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
-	76,  // 126: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
-	67,  // 127: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
-	78,  // 128: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
-	80,  // 129: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
-	84,  // 130: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
-	86,  // 131: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
-	94,  // 132: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
-	96,  // 133: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
-	98,  // 134: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
-	100, // 135: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
-	131, // 136: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
-	133, // 137: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
-	103, // 138: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
-	104, // 139: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
-	89,  // 140: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
-	117, // 141: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
-	121, // 142: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
-	125, // 143: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
-	127, // 144: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
-	107, // 145: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
-	109, // 146: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
-	10,  // 147: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
-	12,  // 148: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
-	19,  // 149: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
-	22,  // 150: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
-	24,  // 151: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
-	112, // 152: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
-	27,  // 153: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
-	30,  // 154: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
-	35,  // 155: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
-	37,  // 156: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
-	40,  // 157: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
-	42,  // 158: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
-	44,  // 159: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
-	46,  // 160: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
-	49,  // 161: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
-	51,  // 162: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
-	53,  // 163: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
-	58,  // 164: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
-	70,  // 165: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
-	73,  // 166: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
-	77,  // 167: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
-	68,  // 168: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
-	79,  // 169: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
-	82,  // 170: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
-	85,  // 171: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
-	87,  // 172: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
-	95,  // 173: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
-	97,  // 174: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
-	99,  // 175: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
-	101, // 176: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
-	132, // 177: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
-	134, // 178: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
-	104, // 179: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
-	106, // 180: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
-	90,  // 181: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
-	118, // 182: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
-	122, // 183: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
-	126, // 184: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
-	128, // 185: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
-	108, // 186: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
-	110, // 187: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
-	147, // [147:188] is the sub-list for method output_type
-	106, // [106:147] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	140, // 72: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
+	141, // 73: latitude.v1.User.operations:type_name -> latitude.v1.Rate
+	141, // 74: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
+	93,  // 75: latitude.v1.User.token_expiries:type_name -> latitude.v1.TokenExpiry
+	139, // 76: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
+	8,   // 77: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
+	141, // 78: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
+	141, // 79: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
+	92,  // 80: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
+	94,  // 81: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
+	92,  // 82: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
+	94,  // 83: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
+	34,  // 84: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
+	103, // 85: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
+	34,  // 86: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
+	94,  // 87: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
+	106, // 88: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
+	92,  // 89: latitude.v1.Account.user:type_name -> latitude.v1.User
+	107, // 90: latitude.v1.Account.expiring_tokens:type_name -> latitude.v1.ExpiringToken
+	115, // 91: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
+	116, // 92: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
+	117, // 93: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
+	118, // 94: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
+	121, // 95: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
+	122, // 96: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
+	125, // 97: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
+	122, // 98: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
+	63,  // 99: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
+	126, // 100: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
+	126, // 101: latitude.v1.HistorySample.conflicts:type_name -> latitude.v1.ErrorCount
+	12,  // 102: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
+	132, // 103: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
+	132, // 104: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
+	131, // 105: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
+	122, // 106: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
+	132, // 107: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
+	9,   // 108: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
+	11,  // 109: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
+	18,  // 110: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
+	21,  // 111: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
+	23,  // 112: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
+	113, // 113: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
+	26,  // 114: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
+	29,  // 115: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
+	34,  // 116: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
+	36,  // 117: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
+	39,  // 118: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
+	41,  // 119: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
+	43,  // 120: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
+	45,  // 121: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
+	48,  // 122: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
+	50,  // 123: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
+	52,  // 124: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
+	57,  // 125: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
+	69,  // 126: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
+	72,  // 127: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
+	76,  // 128: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
+	67,  // 129: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
+	78,  // 130: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
+	80,  // 131: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
+	84,  // 132: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
+	86,  // 133: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
+	95,  // 134: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
+	97,  // 135: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
+	99,  // 136: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
+	101, // 137: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
+	133, // 138: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
+	135, // 139: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
+	104, // 140: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
+	105, // 141: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
+	89,  // 142: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
+	119, // 143: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
+	123, // 144: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
+	127, // 145: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
+	129, // 146: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
+	109, // 147: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
+	111, // 148: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
+	10,  // 149: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
+	12,  // 150: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
+	19,  // 151: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
+	22,  // 152: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
+	24,  // 153: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
+	114, // 154: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
+	27,  // 155: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
+	30,  // 156: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
+	35,  // 157: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
+	37,  // 158: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
+	40,  // 159: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
+	42,  // 160: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
+	44,  // 161: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
+	46,  // 162: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
+	49,  // 163: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
+	51,  // 164: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
+	53,  // 165: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
+	58,  // 166: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
+	70,  // 167: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
+	73,  // 168: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
+	77,  // 169: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
+	68,  // 170: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
+	79,  // 171: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
+	82,  // 172: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
+	85,  // 173: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
+	87,  // 174: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
+	96,  // 175: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
+	98,  // 176: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
+	100, // 177: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
+	102, // 178: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
+	134, // 179: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
+	136, // 180: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
+	105, // 181: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
+	108, // 182: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
+	90,  // 183: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
+	120, // 184: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
+	124, // 185: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
+	128, // 186: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
+	130, // 187: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
+	110, // 188: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
+	112, // 189: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
+	149, // [149:190] is the sub-list for method output_type
+	108, // [108:149] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_admin_proto_init() }
@@ -10296,16 +10458,16 @@ func file_latitude_v1_admin_proto_init() {
 	file_latitude_v1_admin_proto_msgTypes[66].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[71].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[82].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[85].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[105].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[121].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[86].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[107].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[123].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_admin_proto_rawDesc), len(file_latitude_v1_admin_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   128,
+			NumMessages:   130,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

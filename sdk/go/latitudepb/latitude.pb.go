@@ -298,6 +298,9 @@ type Command struct {
 	// replace the id. The write then fails with ID_BEHIND if the node holds a younger write that would defeat it. Send
 	// it again without this flag, with a new id whose birth is above the `clock` of that reply.
 	IdReplaceable bool `protobuf:"varint,63,opt,name=id_replaceable,json=idReplaceable,proto3" json:"id_replaceable,omitempty"`
+	// For the deletes and the `keys_only` scans of a client that deletes a prefix: the length of that prefix. The access
+	// log then has one line with the prefix, however few keys it has. Other deletes are logged in summaries.
+	DeletedPrefixLen uint32 `protobuf:"varint,64,opt,name=deleted_prefix_len,json=deletedPrefixLen,proto3" json:"deleted_prefix_len,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*Command_Get
@@ -526,6 +529,13 @@ func (x *Command) GetIdReplaceable() bool {
 		return x.IdReplaceable
 	}
 	return false
+}
+
+func (x *Command) GetDeletedPrefixLen() uint32 {
+	if x != nil {
+		return x.DeletedPrefixLen
+	}
+	return 0
 }
 
 func (x *Command) GetOperation() isCommand_Operation {
@@ -6143,7 +6153,8 @@ type LocateReply struct {
 	KeyspaceId uint32 `protobuf:"varint,1,opt,name=keyspace_id,json=keyspaceId,proto3" json:"keyspace_id,omitempty"`
 	// The keyspace's default level.
 	DefaultLevel Level `protobuf:"varint,2,opt,name=default_level,json=defaultLevel,proto3,enum=latitude.v1.Level" json:"default_level,omitempty"`
-	// Contiguous ranges in key order, beginning with the one that contains `start`.
+	// Contiguous ranges in key order, beginning with the one that contains `start`. A user whose roles are for prefixes
+	// gets the ranges cut to those prefixes, and each gap as another part of a neighbouring range.
 	Ranges []*RangeLocation `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// Every node of the cluster.
 	Nodes []*NodeLocation `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -6400,7 +6411,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xca\x10\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xf8\x10\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6432,7 +6443,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
 	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12#\n" +
 	"\rreport_stages\x18> \x01(\bR\freportStages\x12%\n" +
-	"\x0eid_replaceable\x18? \x01(\bR\ridReplaceable\x12$\n" +
+	"\x0eid_replaceable\x18? \x01(\bR\ridReplaceable\x12,\n" +
+	"\x12deleted_prefix_len\x18@ \x01(\rR\x10deletedPrefixLen\x12$\n" +
 	"\x03get\x18\x10 \x01(\v2\x10.latitude.v1.GetH\x00R\x03get\x12$\n" +
 	"\x03put\x18\x11 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
 	"\x06delete\x18\x12 \x01(\v2\x13.latitude.v1.DeleteH\x00R\x06delete\x12D\n" +

@@ -146,6 +146,50 @@ async fn a_dropped_user_stays_dropped_on_a_node_that_is_killed_and_cut_off() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restart_does_not_renew_the_permissions_of_a_node_that_missed_a_drop() -> Result<()> {
+    let it = Secured::start("stored-age", &["--permissions-max-age", "20s"]).await?;
+    let token = it.root("admin user create ada --role app --token", "")?;
+    it.root("admin user create bob", "")?;
+    let dropped = it.root("admin user drop bob --output json", "")?;
+    ensure!(dropped.contains(r#""unconfirmed_nodes":[]"#), "{dropped}");
+    let node = it.fixture.cluster().node(2);
+    let id = it.at(0, Some("root"))?.build().status_of(&it.address(2)).await?.node;
+    it.fixture.cluster().wan().context("the cluster has no WAN links")?.isolate(node.region());
+    // Ada may not monitor, so a node that serves her denies this call.
+    let call = async || {
+        let ada = it.with_token(2, &token)?;
+        anyhow::Ok(ada.client().status_of(&it.address(2)).await)
+    };
+    node.kill9().await?;
+    node.restart(TIMEOUT).await?;
+    eventually("a restart in a short cut serves ada", async || {
+        refused(call().await?, PermissionDenied, "`monitor`")
+    })
+    .await?;
+
+    let cert = it.certs.client("root").0.display().to_string();
+    let root = [("LATITUDE_CERT", cert.as_str())];
+    eventually("the others have a leader", async || it.root("admin user set ada --rate 9/s", ""))
+        .await?;
+    let (code, _, note) = it.run("admin user drop ada", &root, "")?;
+    ensure!(code == 0 && note.contains(&format!("Not confirmed by n{id}.")), "{note}");
+    let is_expired = async || refused(call().await?, NoQuorum, "--permissions-max-age");
+    eventually("the permissions expire", async || is_expired().await).await?;
+    for _ in 0..2 {
+        node.kill9().await?;
+        node.restart(TIMEOUT).await?;
+        let first = eventually("the node has loaded its users", async || {
+            let error = call().await?.err().context("ada may monitor")?;
+            ensure!([NoQuorum, PermissionDenied].contains(&error.reason), "{error}");
+            Ok(error)
+        });
+        refused(Err::<(), _>(first.await?), NoQuorum, "--permissions-max-age")?;
+    }
+    it.fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_the_meta_range_knows_its_users_after_a_restart_without_a_quorum()
 -> Result<()> {
     let regions = ["eu", "us", "ap", "eu"];

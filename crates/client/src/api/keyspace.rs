@@ -66,6 +66,8 @@ pub(crate) struct Options {
     /// Set for the reads of a function that runs at one moment.
     pub(crate) moment: Option<Arc<Moment>>,
     pub(crate) is_repeatable: bool,
+    /// For the access log: the length of the prefix that the handle is deleting, or 0.
+    pub(crate) deleted_prefix_len: u32,
 }
 
 impl Options {
@@ -107,6 +109,7 @@ impl Keyspace {
             cache: None,
             moment: None,
             is_repeatable: false,
+            deleted_prefix_len: 0,
         };
         Self { client, name: name.into(), options }
     }
@@ -123,6 +126,12 @@ impl Keyspace {
 
     pub(crate) fn options(&self) -> &Options {
         &self.options
+    }
+
+    /// Marks the requests as those of the deletion of a prefix.
+    pub(crate) fn deleting(mut self, prefix: &[u8]) -> Self {
+        self.options.deleted_prefix_len = prefix.len() as u32;
+        self
     }
 
     /// Sets the consistency level. Without it, requests use the keyspace's default level.

@@ -40,7 +40,7 @@ impl Keyspace {
             let message = "the prefix is empty, so it would match every key: name a prefix, or drop the keyspace";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
-        let (keyspace, mut is_flag) = (self.for_call().pinned(), None);
+        let (keyspace, mut is_flag) = (self.for_call().pinned().deleting(prefix.as_ref()), None);
         let mut page =
             keyspace.scan(Scan::prefix(prefix).keys_only().limit(PAGE_KEYS)).await?.value;
         loop {

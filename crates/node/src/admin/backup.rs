@@ -1,7 +1,9 @@
 //! The calls that backups and restores need besides watches and writes.
 
 use bytes::Bytes;
-use latitude_directory::{ANONYMOUS, Directory, KeyspaceRecord, ROOT, User, is_restore_keyspace};
+use latitude_directory::{
+    ANONYMOUS, Directory, ExpiringToken, KeyspaceRecord, ROOT, User, is_restore_keyspace,
+};
 use latitude_placement::SPLIT_RANGES_MAX;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, Rate};
@@ -9,8 +11,8 @@ use latitude_types::{Error, KeySpan, Rate};
 use super::invalid;
 use super::keyspaces::{homes, keyspace_status};
 use super::users::{
-    SUBJECT_LEN_MAX, TOKENS_MAX, check_name, propagate, revoke_from_all, role_from_wire,
-    role_to_wire, user_to_wire,
+    SUBJECT_LEN_MAX, TOKENS_MAX, check_name, check_tokens_can_expire, propagate, revoke_from_all,
+    role_from_wire, role_to_wire, user_to_wire,
 };
 use crate::cluster::Cluster;
 use crate::kv::{Kv, meta};
@@ -68,10 +70,15 @@ pub(crate) async fn export_users(replicas: &Replicas) -> Result<v1::Accounts, Er
 }
 
 pub(super) fn accounts(directory: &Directory) -> v1::Accounts {
+    let expiring = |token: &ExpiringToken| v1::ExpiringToken {
+        hash: Bytes::copy_from_slice(&token.hash),
+        expires_at_unix_ms: token.expires_at_ms,
+    };
     let account = |user: &User| v1::Account {
         user: Some(user_to_wire(user)),
         password_hash: user.password.clone().unwrap_or_default(),
         token_hashes: user.tokens.iter().map(|hash| Bytes::copy_from_slice(hash)).collect(),
+        expiring_tokens: user.expiring_tokens.iter().map(expiring).collect(),
     };
     let users = directory.users();
     v1::Accounts {
@@ -113,6 +120,9 @@ pub(crate) async fn import_users(
         match directory.users().user(&user.name) {
             None => {
                 check_subject(&directory, &users, &user)?;
+                if !user.expiring_tokens.is_empty() {
+                    check_tokens_can_expire(&directory)?;
+                }
                 users.push(user);
             }
             Some(known) if *known == user => {}
@@ -144,13 +154,19 @@ fn check_subject(directory: &Directory, new: &[User], user: &User) -> Result<(),
 
 /// Applies the same limits as `SetUser`. `node_name` is the subject of node certificates.
 fn user_from_wire(account: v1::Account, node_name: &str) -> Result<User, Error> {
-    let v1::Account { user, password_hash, token_hashes } = account;
+    let v1::Account { user, password_hash, token_hashes, expiring_tokens } = account;
     let v1::User { name, roles, cert_subject, operations, bytes, .. } = user.unwrap_or_default();
     check_name(&name)?;
     let refused = |why: &str| invalid(format!("user {name:?} cannot be created: {why}"));
     let tokens = token_hashes.iter().map(|hash| hash[..].try_into().ok());
-    let tokens = tokens.collect::<Option<Vec<_>>>().filter(|tokens| tokens.len() <= TOKENS_MAX);
-    let tokens = tokens.ok_or_else(|| refused("its tokens are invalid"))?;
+    let expiring = expiring_tokens.iter().map(|token| {
+        let hash = token.hash[..].try_into().ok()?;
+        Some(ExpiringToken { hash, expires_at_ms: token.expires_at_unix_ms })
+    });
+    let token_count = token_hashes.len() + expiring_tokens.len();
+    let all = tokens.collect::<Option<Vec<_>>>().zip(expiring.collect::<Option<Vec<_>>>());
+    let all = all.filter(|_| token_count <= TOKENS_MAX);
+    let (tokens, expiring_tokens) = all.ok_or_else(|| refused("its tokens are invalid"))?;
     let password = Some(password_hash).filter(|hash| !hash.is_empty());
     let cert_subject = Some(cert_subject).filter(|subject| !subject.is_empty());
     let is_valid = |hash: &String| hash.starts_with(HASH_PREFIX) && hash.len() <= HASH_LEN_MAX;
@@ -163,13 +179,13 @@ fn user_from_wire(account: v1::Account, node_name: &str) -> Result<User, Error> 
     if cert_subject.iter().chain([&name]).any(|name| name == ROOT || name == node_name) {
         return Err(refused("its name or its certificate subject is reserved"));
     }
-    if name == ANONYMOUS && (password.is_some() || cert_subject.is_some() || !tokens.is_empty()) {
+    if name == ANONYMOUS && (password.is_some() || cert_subject.is_some() || token_count > 0) {
         return Err(refused("it cannot have credentials"));
     }
     let operations = operations.map(Rate::try_from).transpose()?;
     let bytes = bytes.map(Rate::try_from).transpose()?;
     let roles = roles.into_iter().collect();
-    Ok(User { name, roles, cert_subject, password, tokens, operations, bytes })
+    Ok(User { name, roles, cert_subject, password, tokens, expiring_tokens, operations, bytes })
 }
 
 /// One warning for each restore that is running or was interrupted.
@@ -195,7 +211,12 @@ mod tests {
         let user =
             v1::User { name: name.into(), cert_subject: subject.into(), ..Default::default() };
         let token_hashes = vec![vec![7; token_len].into()];
-        v1::Account { user: Some(user), password_hash: password_hash.into(), token_hashes }
+        v1::Account {
+            user: Some(user),
+            password_hash: password_hash.into(),
+            token_hashes,
+            ..Default::default()
+        }
     }
 
     #[tokio::test]

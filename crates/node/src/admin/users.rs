@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use latitude_directory::{ANONYMOUS, Directory, ROOT, Right, Role, User, key};
+use latitude_directory::{
+    ANONYMOUS, Directory, ExpiringToken, RELEASE_0_7_LEVEL, ROOT, Right, Role, User, key,
+};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::set_user_request::Change;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KEY_LEN_MAX, Level, Rate};
+use latitude_types::{Error, KEY_LEN_MAX, Level, NodeId, Rate};
 use tokio::time::Instant;
 
-use crate::admin::forward::broadcast;
+use crate::admin::forward::broadcast_by_node;
 use crate::admin::invalid;
 use crate::auth::Auth;
 use crate::auth::login::{token_hash, token_id};
+use crate::kv::request::ttl_of;
 use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
 
@@ -66,8 +69,8 @@ pub(crate) async fn set_user(
     };
     if change == Change::Remove {
         meta::delete(kv, &key::user(&name)).await?;
-        propagate(&kv.replicas).await;
-        return Ok(v1::SetUserReply::default());
+        let unconfirmed_nodes = propagate_user(&kv.replicas, &name, None).await;
+        return Ok(v1::SetUserReply { unconfirmed_nodes, ..v1::SetUserReply::default() });
     }
     if change == Change::Alter && !request.roles.is_empty() {
         return Err(invalid("cannot alter the roles of a user: grant or revoke them".into()));
@@ -94,8 +97,9 @@ pub(crate) async fn set_user(
         }
     }
     write_user(kv, known, &user).await?;
-    propagate(&kv.replicas).await;
-    Ok(v1::SetUserReply { user: Some(user_to_wire(&user)), token: token.unwrap_or_default() })
+    let user = Some(user_to_wire(&user));
+    let unconfirmed_nodes = propagate_user(&kv.replicas, &name, user.as_ref()).await;
+    Ok(v1::SetUserReply { user, token: token.unwrap_or_default(), unconfirmed_nodes })
 }
 
 /// Changes a user's credentials. Returns the new token, if one was requested.
@@ -105,8 +109,9 @@ async fn set_credentials(
     user: &mut User,
     request: &v1::SetUserRequest,
 ) -> Result<Option<String>, Error> {
-    let v1::SetUserRequest { name, password, new_token, revoke_tokens, cert_subject, .. } = request;
-    if name == ANONYMOUS && (password.is_some() || *new_token || cert_subject.is_some()) {
+    let v1::SetUserRequest { name, password, revoke_tokens, cert_subject, .. } = request;
+    let new_token = request.new_token || request.new_token_ttl_ms.is_some();
+    if name == ANONYMOUS && (password.is_some() || new_token || cert_subject.is_some()) {
         return Err(invalid(format!(
             "user {ANONYMOUS:?} cannot have credentials: it is for clients that send none"
         )));
@@ -141,15 +146,39 @@ async fn set_credentials(
         }
     }
     for id in revoke_tokens {
-        let at = user.tokens.iter().position(|hash| token_id(hash) == *id);
-        // Omit the id from the error: it may be the token itself, by mistake.
-        let message =
-            format!("user {name:?} has no token with this id: see `latitude admin user list`");
-        user.tokens.remove(at.ok_or_else(|| invalid(message))?);
+        if !user.all_tokens().any(|hash| token_id(hash) == *id) {
+            // Omit the id from the error: it may be the token itself, by mistake.
+            return Err(invalid(format!(
+                "user {name:?} has no token with this id: see `latitude admin user list`"
+            )));
+        }
+        user.tokens.retain(|hash| token_id(hash) != *id);
+        user.expiring_tokens.retain(|token| token_id(&token.hash) != *id);
     }
-    let token = new_token.then(|| auth.logins.new_token());
-    user.tokens.extend(token.as_deref().map(token_hash));
-    if user.tokens.len() > TOKENS_MAX {
+    new_token.then(|| add_token(auth, directory, user, request.new_token_ttl_ms)).transpose()
+}
+
+/// Gives a user a new token, and removes its expired ones.
+fn add_token(
+    auth: &Auth,
+    directory: &Directory,
+    user: &mut User,
+    ttl_ms: Option<u64>,
+) -> Result<String, Error> {
+    let (token, now_ms) = (auth.logins.new_token(), auth.host.clock.estimate().unix_ms());
+    let hash = token_hash(&token);
+    user.expiring_tokens.retain(|token| token.expires_at_ms > now_ms);
+    match ttl_ms {
+        None => user.tokens.push(hash),
+        Some(ms) => {
+            let limits = |_| format!("a token must expire in 1 ms to 3650 days, not in {ms} ms");
+            ttl_of(ms).map_err(limits).map_err(invalid)?;
+            check_tokens_can_expire(directory)?;
+            user.expiring_tokens.push(ExpiringToken { hash, expires_at_ms: now_ms + ms });
+        }
+    }
+    if user.all_tokens().count() > TOKENS_MAX {
+        let name = &user.name;
         return Err(invalid(format!(
             "user {name:?} has reached the limit of {TOKENS_MAX} tokens: revoke one"
         )));
@@ -157,12 +186,34 @@ async fn set_credentials(
     Ok(token)
 }
 
-/// Waits until all reachable nodes have loaded a change, so that it is enforced when the command returns.
-pub(super) async fn propagate(replicas: &Replicas) {
-    let others = broadcast(&replicas.cluster, |mut admin| async move {
+/// A node of 0.6 cannot read the record of a user with such a token.
+pub(super) fn check_tokens_can_expire(directory: &Directory) -> Result<(), Error> {
+    if directory.enabled_level() >= RELEASE_0_7_LEVEL {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "a token with an expiry needs feature level {RELEASE_0_7_LEVEL}: upgrade every node, and run `latitude admin \
+         upgrade finish`"
+    )))
+}
+
+/// Waits until all reachable nodes have loaded a change, so that it is enforced when the command returns. Returns the
+/// users that each other node has then.
+pub(super) async fn propagate(replicas: &Replicas) -> Vec<(NodeId, Option<v1::ListUsersReply>)> {
+    let others = broadcast_by_node(&replicas.cluster, |mut admin| async move {
         admin.list_users(v1::ListUsersRequest {}).await
     });
-    futures::join!(refresh_durably(replicas), others);
+    futures::join!(refresh_durably(replicas), others).1
+}
+
+/// Propagates the change of a user, and returns the nodes that do not show its new state. A node also replies if it
+/// cannot reach the meta range.
+async fn propagate_user(replicas: &Replicas, name: &str, new: Option<&v1::User>) -> Vec<u32> {
+    let has_change =
+        |listed: &v1::ListUsersReply| listed.users.iter().find(|user| user.name == name) == new;
+    let mut nodes = propagate(replicas).await;
+    nodes.retain(|(_, listed)| !listed.as_ref().is_some_and(has_change));
+    nodes.into_iter().map(|(node, _)| node.0).collect()
 }
 
 /// Loads the latest users and syncs the store. Entries are applied without a sync, so a node that restarted
@@ -251,11 +302,16 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 }
 
 pub(super) fn user_to_wire(user: &User) -> v1::User {
+    let expiry = |token: &ExpiringToken| v1::TokenExpiry {
+        id: token_id(&token.hash),
+        at_unix_ms: token.expires_at_ms,
+    };
     v1::User {
         name: user.name.clone(),
         roles: user.roles.iter().cloned().collect(),
         has_password: user.password.is_some(),
-        token_ids: user.tokens.iter().map(token_id).collect(),
+        token_ids: user.all_tokens().map(token_id).collect(),
+        token_expiries: user.expiring_tokens.iter().map(expiry).collect(),
         cert_subject: user.cert_subject.clone().unwrap_or_default(),
         operations: user.operations.map(Into::into),
         bytes: user.bytes.map(Into::into),

@@ -49,14 +49,16 @@ VALUE_TYPE_SIBLINGS: ValueType
 VALUE_TYPE_UNSPECIFIED: ValueType
 
 class Account(_message.Message):
-    __slots__ = ["password_hash", "token_hashes", "user"]
+    __slots__ = ["expiring_tokens", "password_hash", "token_hashes", "user"]
+    EXPIRING_TOKENS_FIELD_NUMBER: _ClassVar[int]
     PASSWORD_HASH_FIELD_NUMBER: _ClassVar[int]
     TOKEN_HASHES_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
+    expiring_tokens: _containers.RepeatedCompositeFieldContainer[ExpiringToken]
     password_hash: str
     token_hashes: _containers.RepeatedScalarFieldContainer[bytes]
     user: User
-    def __init__(self, user: _Optional[_Union[User, _Mapping]] = ..., password_hash: _Optional[str] = ..., token_hashes: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, user: _Optional[_Union[User, _Mapping]] = ..., password_hash: _Optional[str] = ..., token_hashes: _Optional[_Iterable[bytes]] = ..., expiring_tokens: _Optional[_Iterable[_Union[ExpiringToken, _Mapping]]] = ...) -> None: ...
 
 class Accounts(_message.Message):
     __slots__ = ["roles", "users"]
@@ -335,6 +337,14 @@ class ErrorCount(_message.Message):
     count: int
     reason: str
     def __init__(self, reason: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
+
+class ExpiringToken(_message.Message):
+    __slots__ = ["expires_at_unix_ms", "hash"]
+    EXPIRES_AT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    expires_at_unix_ms: int
+    hash: bytes
+    def __init__(self, hash: _Optional[bytes] = ..., expires_at_unix_ms: _Optional[int] = ...) -> None: ...
 
 class ExplainKeyReply(_message.Message):
     __slots__ = ["keyspace", "levels", "notes", "preview", "range_id", "replicas", "round_trips"]
@@ -1249,15 +1259,17 @@ class SetRoleRequest(_message.Message):
     def __init__(self, role: _Optional[_Union[RoleGrant, _Mapping]] = ..., remove: bool = ..., replace: bool = ...) -> None: ...
 
 class SetUserReply(_message.Message):
-    __slots__ = ["token", "user"]
+    __slots__ = ["token", "unconfirmed_nodes", "user"]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_NODES_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     token: str
+    unconfirmed_nodes: _containers.RepeatedScalarFieldContainer[int]
     user: User
-    def __init__(self, user: _Optional[_Union[User, _Mapping]] = ..., token: _Optional[str] = ...) -> None: ...
+    def __init__(self, user: _Optional[_Union[User, _Mapping]] = ..., token: _Optional[str] = ..., unconfirmed_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SetUserRequest(_message.Message):
-    __slots__ = ["bytes", "cert_subject", "change", "name", "new_token", "operations", "password", "revoke_tokens", "roles"]
+    __slots__ = ["bytes", "cert_subject", "change", "name", "new_token", "new_token_ttl_ms", "operations", "password", "revoke_tokens", "roles"]
     class Change(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -1271,6 +1283,7 @@ class SetUserRequest(_message.Message):
     CHANGE_UNSPECIFIED: SetUserRequest.Change
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEW_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NEW_TOKEN_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     PASSWORD_FIELD_NUMBER: _ClassVar[int]
     REVOKE_TOKENS_FIELD_NUMBER: _ClassVar[int]
@@ -1280,11 +1293,12 @@ class SetUserRequest(_message.Message):
     change: SetUserRequest.Change
     name: str
     new_token: bool
+    new_token_ttl_ms: int
     operations: _types_pb2.Rate
     password: str
     revoke_tokens: _containers.RepeatedScalarFieldContainer[str]
     roles: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., change: _Optional[_Union[SetUserRequest.Change, str]] = ..., roles: _Optional[_Iterable[str]] = ..., password: _Optional[str] = ..., new_token: bool = ..., revoke_tokens: _Optional[_Iterable[str]] = ..., cert_subject: _Optional[str] = ..., operations: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., bytes: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., change: _Optional[_Union[SetUserRequest.Change, str]] = ..., roles: _Optional[_Iterable[str]] = ..., password: _Optional[str] = ..., new_token: bool = ..., revoke_tokens: _Optional[_Iterable[str]] = ..., cert_subject: _Optional[str] = ..., operations: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., bytes: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., new_token_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class Shedding(_message.Message):
     __slots__ = ["cause", "delayed", "description", "node", "requests"]
@@ -1416,6 +1430,14 @@ class SurveyStoreRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
 
+class TokenExpiry(_message.Message):
+    __slots__ = ["at_unix_ms", "id"]
+    AT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    at_unix_ms: int
+    id: str
+    def __init__(self, id: _Optional[str] = ..., at_unix_ms: _Optional[int] = ...) -> None: ...
+
 class TransactionKey(_message.Message):
     __slots__ = ["key", "keyspace", "locked", "range_id", "starts_span"]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -1467,13 +1489,14 @@ class UnfoldedDeltas(_message.Message):
     def __init__(self, range_id: _Optional[int] = ..., keyspace: _Optional[str] = ..., origin: _Optional[int] = ..., count: _Optional[int] = ..., bytes: _Optional[int] = ..., oldest_ms: _Optional[int] = ..., folded: _Optional[int] = ..., held_back: _Optional[_Union[HeldBack, str]] = ..., held_back_by: _Optional[_Iterable[int]] = ..., transaction: _Optional[str] = ...) -> None: ...
 
 class User(_message.Message):
-    __slots__ = ["bytes", "cert_subject", "has_password", "name", "operations", "roles", "token_ids"]
+    __slots__ = ["bytes", "cert_subject", "has_password", "name", "operations", "roles", "token_expiries", "token_ids"]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     CERT_SUBJECT_FIELD_NUMBER: _ClassVar[int]
     HAS_PASSWORD_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_EXPIRIES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_IDS_FIELD_NUMBER: _ClassVar[int]
     bytes: _types_pb2.Rate
     cert_subject: str
@@ -1481,8 +1504,9 @@ class User(_message.Message):
     name: str
     operations: _types_pb2.Rate
     roles: _containers.RepeatedScalarFieldContainer[str]
+    token_expiries: _containers.RepeatedCompositeFieldContainer[TokenExpiry]
     token_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., has_password: bool = ..., token_ids: _Optional[_Iterable[str]] = ..., cert_subject: _Optional[str] = ..., operations: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., bytes: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., has_password: bool = ..., token_ids: _Optional[_Iterable[str]] = ..., cert_subject: _Optional[str] = ..., operations: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., bytes: _Optional[_Union[_types_pb2.Rate, _Mapping]] = ..., token_expiries: _Optional[_Iterable[_Union[TokenExpiry, _Mapping]]] = ...) -> None: ...
 
 class NodeState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

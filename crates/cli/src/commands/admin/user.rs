@@ -1,5 +1,7 @@
 //! `latitude admin user`: creates, changes, lists and drops users.
 
+use std::time::SystemTime;
+
 use clap::{Args, Subcommand, value_parser};
 use latitude_client::Admin;
 use latitude_client::wire::set_user_request::Change;
@@ -10,11 +12,13 @@ use crate::commands::limit::rate_or_none;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::entry::unix_ms;
+use crate::output::human::{node, span};
 use crate::output::table::{or_dash, print_all, table};
 use crate::output::{Format, Output};
 use crate::password;
-use crate::text::one_line;
-use crate::units::ByteCount;
+use crate::text::{date, one_line};
+use crate::units::{ByteCount, Lifetime};
 
 pub(super) const USER_EXAMPLES: &str = "\
 A client authenticates with a certificate, a password or a token. `root` has all permissions, and authenticates with \
@@ -25,6 +29,7 @@ Examples:
   latitude admin user create ada --role app --password
   latitude admin user create shop --role app --token --rate 1000/s --bandwidth 10MiB/s
   latitude admin user set shop --token --revoke-token 3fa94c07
+  latitude admin user set ada --token --expires 8h
   latitude admin user revoke ada app";
 
 /// The subcommands of `latitude admin user`.
@@ -80,6 +85,9 @@ pub(crate) struct UserSettings {
     /// Create a token. It is shown only once
     #[arg(long)]
     token: bool,
+    /// Expire the new token after this time, such as 8h or 90d [default: never]
+    #[arg(long, value_name = "DURATION", requires = "token")]
+    expires: Option<Lifetime>,
     /// The common name in the user's certificates; an empty value means the user's name
     #[arg(long, value_name = "NAME")]
     cert_subject: Option<String>,
@@ -142,13 +150,29 @@ pub(super) async fn run(
         UserCommand::Revoke(GrantArgs { name, roles }) => request(name, Change::Revoke, roles),
         UserCommand::Drop { name } => request(name, Change::Remove, Vec::new()),
     };
-    let name = request.name.clone();
-    let SetUserReply { user, token } = admin.change_user(request).await?;
+    let (name, expires) = (request.name.clone(), request.new_token_ttl_ms.is_some());
+    let is_new = request.change() == Change::Create;
+    let SetUserReply { user, token, unconfirmed_nodes } = admin.change_user(request).await?;
+    if expires && token.is_empty() {
+        let message = "the node created no token, because it is too old for --expires: finish the upgrade, and run \
+                       `latitude admin user set` with --token again. The other changes were made";
+        return Err(Failure::Usage(message.into()));
+    }
+    if !is_new && !unconfirmed_nodes.is_empty() {
+        let nodes: Vec<_> = unconfirmed_nodes.iter().map(|id| node(*id)).collect();
+        output.note(&format!(
+            "Not confirmed by {}. A node keeps the old permissions of {name} until it reaches the meta range, for at \
+             most its --permissions-max-age.",
+            nodes.join(", ")
+        ))?;
+    }
     match (user, output.format()) {
         (Some(user), _) if token.is_empty() => print_all(&[user], users_table, user_json, output)?,
         // Only the token goes to stdout, for scripts.
         (Some(user), Format::Text) => {
-            let id = user.token_ids.last().map_or("", String::as_str);
+            let newest_expiring = user.token_expiries.last().filter(|_| expires);
+            let id = newest_expiring.map(|expiry| &expiry.id).or(user.token_ids.last());
+            let id = id.map(|id| token_text(&user, id)).unwrap_or_default();
             output.note(&format!(
                 "Token {id} of user {name}, for LATITUDE_TOKEN. Save it, because it is shown only once:"
             ))?;
@@ -160,7 +184,9 @@ pub(super) async fn run(
             output.json(&user)?;
         }
         (None, Format::Text) => output.line(&format!("Dropped user {name}."))?,
-        (None, Format::Json) => output.json(&json!({ "user": name, "dropped": true }))?,
+        (None, Format::Json) => output.json(
+            &json!({ "user": name, "dropped": true, "unconfirmed_nodes": unconfirmed_nodes }),
+        )?,
     }
     Ok(Exit::Success)
 }
@@ -172,7 +198,8 @@ fn with(
 ) -> Result<SetUserRequest, Failure> {
     Ok(SetUserRequest {
         password: settings.password.then(|| password::new(&request.name, context)).transpose()?,
-        new_token: settings.token,
+        new_token: settings.token && settings.expires.is_none(),
+        new_token_ttl_ms: settings.expires.map(Lifetime::ms),
         cert_subject: settings.cert_subject,
         operations: settings
             .rate
@@ -185,11 +212,12 @@ fn with(
 /// Users as a table.
 fn users_table(users: &[User]) -> String {
     let row = |user: &User| {
+        let tokens: Vec<_> = user.token_ids.iter().map(|id| token_text(user, id)).collect();
         [
             user.name.clone(),
             or_dash(user.roles.join(", ")),
             if user.has_password { "yes" } else { "-" }.to_string(),
-            or_dash(user.token_ids.join(", ")),
+            or_dash(tokens.join(", ")),
             or_dash(one_line(user.cert_subject.as_bytes())),
             limit(user.operations, |count| count.to_string()),
             limit(user.bytes, |count| ByteCount(count).to_string()),
@@ -199,6 +227,27 @@ fn users_table(users: &[User]) -> String {
         ["USER", "ROLES", "PASSWORD", "TOKENS", "SUBJECT", "RATE", "BANDWIDTH"],
         users.iter().map(row),
     )
+}
+
+/// The id of a token, with its expiry.
+fn token_text(user: &User, id: &str) -> String {
+    let Some(expiry) = user.token_expiries.iter().find(|expiry| expiry.id == id) else {
+        return id.to_string();
+    };
+    match expiry.at_unix_ms.saturating_sub(unix_ms(SystemTime::now())) {
+        0 => format!("{id} (expired)"),
+        left_ms => format!("{id} (expires in {})", time_left(left_ms)),
+    }
+}
+
+/// Rounds to the nearest unit, so that a new token of 8 hours does not show 7.
+fn time_left(ms: u64) -> String {
+    const HOUR_MS: u64 = 3_600_000;
+    match ms.saturating_add(HOUR_MS / 2) / HOUR_MS {
+        0..3 => span(ms),
+        hours @ 3..72 => format!("{hours} h"),
+        hours => format!("{} days", (hours + 12) / 24),
+    }
 }
 
 fn limit(rate: Option<Rate>, unit: fn(u64) -> String) -> String {
@@ -217,11 +266,14 @@ fn limit(rate: Option<Rate>, unit: fn(u64) -> String) -> String {
 fn user_json(user: &User) -> Json {
     let rate =
         |of: Rate| json!({ "count": of.count, "period_ms": of.period_ms, "burst": of.burst });
+    let expiries = user.token_expiries.iter();
+    let expiries = expiries.map(|of| json!({ "id": of.id, "expires_at": date(of.at_unix_ms) }));
     json!({
         "user": user.name,
         "roles": user.roles,
         "has_password": user.has_password,
         "token_ids": user.token_ids,
+        "token_expiries": expiries.collect::<Vec<_>>(),
         "cert_subject": (!user.cert_subject.is_empty()).then_some(&user.cert_subject),
         "rate": user.operations.map(rate),
         "bandwidth": user.bytes.map(rate),

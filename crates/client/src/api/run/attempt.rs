@@ -197,6 +197,7 @@ impl Run<'_> {
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some(operation),
             ttl_ms: self.call.ttl_ms,
+            deleted_prefix_len: options.deleted_prefix_len,
             moment: self.moment().map(Moment::opaque),
         }
     }

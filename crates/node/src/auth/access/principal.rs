@@ -91,8 +91,9 @@ impl Principal {
             Credentials::Token(token) => {
                 let hash = token_hash(&token);
                 let user = directory.users().of_token(&hash);
-                let user =
-                    user.ok_or_else(|| unauthenticated("the token is wrong, or was revoked"))?;
+                let user = user.ok_or_else(|| {
+                    unauthenticated("the token is wrong, has expired, or was revoked")
+                })?;
                 Ok(Self::new(&user.name, Proof::Token(hash), from))
             }
             Credentials::Password { user, password } => {
@@ -118,8 +119,27 @@ impl Principal {
         if self.user().is_none_or(|name| name == ROOT) {
             return Ok(());
         }
-        self.confirm_in(&auth.cluster.catalog.current())?;
+        let directory = auth.cluster.catalog.current();
+        self.confirm_in(&directory)?;
+        self.check_token_expiry(auth, &directory)?;
         expiry::check(auth)
+    }
+
+    /// HAZARD: a node whose clock is slow, and that hears no other node, accepts the token for that much longer.
+    fn check_token_expiry(&self, auth: &Auth, directory: &Directory) -> Result<(), Error> {
+        let Proof::Token(hash) = &self.0.proof else { return Ok(()) };
+        let name = self.name();
+        let mut tokens =
+            directory.users().user(name).into_iter().flat_map(|user| &user.expiring_tokens);
+        match tokens.find(|token| token.hash == *hash) {
+            Some(token) if token.expires_at_ms <= auth.host.clock.estimate().unix_ms() => {
+                Err(unauthenticated(&format!(
+                    "this token of user {name:?} has expired: an operator can create another with `latitude admin \
+                     user set {name} --token`"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn confirm_in(&self, directory: &Directory) -> Result<(), Error> {
@@ -143,7 +163,7 @@ impl Principal {
             (Proof::Password(hash), Some(user)) if user.password.as_ref() != Some(hash) => {
                 format!("the password of user {name:?} has changed")
             }
-            (Proof::Token(hash), Some(user)) if !user.tokens.contains(hash) => {
+            (Proof::Token(hash), Some(user)) if !user.all_tokens().any(|own| own == hash) => {
                 format!("this token of user {name:?} was revoked")
             }
             _ => return Ok(()),
