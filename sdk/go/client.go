@@ -27,6 +27,8 @@ type Client struct {
 	pin      int64
 	// No caller sees the errors of its requests, so they continue in a new session.
 	isBackground bool
+	// For the access log: the length of the prefix that the handle is deleting, or 0.
+	deletedPrefixLen uint32
 }
 
 // Connect connects to a cluster. ctx limits only this call. The URL has the form
@@ -106,7 +108,7 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 	command.Keyspace, command.Region = c.keyspace, c.nodes.target.region
 	command.Level, command.Accept, command.TtlMs = o.level, o.fallbacks(), o.ttl
 	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
-	command.Traceparent = o.traceparent
+	command.Traceparent, command.DeletedPrefixLen = o.traceparent, c.deletedPrefixLen
 	o.warnOfUnused(command)
 	if isConditional(command) {
 		// Conditions need the log, so they ignore a weaker default of the handle.

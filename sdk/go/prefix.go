@@ -22,6 +22,7 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string, opts ...Option
 	}
 	o.keysOnly = true
 	strict := c.pinned().Keyspace(c.keyspace, Strict, Accept(), Timeout(o.timeout))
+	strict.deletedPrefixLen = uint32(len(prefix))
 	deletion := prefixDeletion{client: strict, unread: o.cursor(prefix)}
 	err = deletion.run(ctx)
 	if deletion.deleted > 0 {

@@ -1,5 +1,6 @@
 //! Passwords, tokens and limits, on real processes with TLS.
 
+mod access_log;
 mod bounds;
 mod features;
 mod holds;

@@ -60,6 +60,8 @@ class Client:
 
     def __init__(self, context: Context, keyspace: str, options: Defaults) -> None:
         self._context, self._keyspace, self._options = context, keyspace, options
+        # For the access log: the length of the prefix that the handle is deleting.
+        self._deleted_prefix_len = 0
 
     @classmethod
     async def open(
@@ -298,6 +300,7 @@ class Client:
         if not encode(prefix):
             raise invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
         strict = self._pinned().keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
+        strict._deleted_prefix_len = len(encode(prefix))
         unread, deleted = Scan(Span.select(prefix, b"", None), keys_only=True), 0
         is_flag: bool | None = None
         ahead: Call | None = None
@@ -596,6 +599,8 @@ class Client:
 
     def _complete(self, command: pb.Command, given: Defaults) -> pb.Command:
         command.keyspace, command.region = self._keyspace, self._context.nodes.url.region
+        if self._deleted_prefix_len:
+            command.deleted_prefix_len = self._deleted_prefix_len
         _options.apply(command, self._options, given)
         return command
 

@@ -85,6 +85,8 @@ export class Client {
   readonly #context: Context;
   readonly #keyspace: string;
   readonly #defaults: Defaults & Expiring;
+  /** For the access log: the length of the prefix that the handle is deleting. */
+  #deletedPrefixLen: number | undefined;
 
   /** @internal */
   constructor(context: Context, keyspace: string, defaults: Defaults & Expiring) {
@@ -304,6 +306,7 @@ export class Client {
     }
     const strict = { timeoutMs: options.timeoutMs, signal: options.signal, level: "strict", accept: [] } as const;
     const pinned = this.#pinned();
+    pinned.#deletedPrefixLen = encode(prefix).length;
     const read = (scan: pb.Scan) =>
       pinned.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
     let deleted = 0;
@@ -606,6 +609,7 @@ export class Client {
       region: this.#context.nodes.url.region,
       level: chosen,
       hasDefaultLevel: !options.level,
+      deletedPrefixLen: this.#deletedPrefixLen,
       accept: isConditional ? undefined : accept,
       maxStalenessMs:
         stalenessMs === undefined ? undefined : Math.min(milliseconds(stalenessMs, "maxStalenessMs"), 2 ** 32 - 1),

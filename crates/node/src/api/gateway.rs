@@ -8,6 +8,7 @@
 //! [`v1::Command`], and translates the [`v1::Reply`] back. Both are plain structs: nothing here depends on gRPC.
 
 mod admission;
+mod bulk;
 mod rights;
 mod slow_log;
 mod watch;
@@ -83,7 +84,7 @@ impl Gateway {
     ) -> v1::Reply {
         self.kv.wait_briefly().await;
         let (started, tag) = (Instant::now(), command.tag);
-        let mut timed = Timed::new(self, command, Timeline::new(arrived, started));
+        let mut timed = Timed::new(self, principal, command, Timeline::new(arrived, started));
         let result = {
             let work = pin!(self.within_quota(
                 principal,
@@ -94,6 +95,7 @@ impl Gateway {
             ));
             timed.timeline.measure(work).await
         };
+        bulk::count_command(&self.auth, principal, timed.command, Some(&result));
         let (labels, reason) = (timed.labels, result.as_ref().err().map(|error| error.reason));
         let mut reply = result.unwrap_or_else(|error| {
             access_log::call(&self.auth, principal, "command", Some(&error));
@@ -147,6 +149,7 @@ impl Gateway {
             }
         };
         let _ = timeout(limit, finished).await;
+        self.auth.bulk_log.flush();
     }
 
     /// Resolves when the node begins to drain, with the error that ends a watch.

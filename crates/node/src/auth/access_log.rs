@@ -1,14 +1,15 @@
-//! The access log: denials, and the arguments and outcome of each call that changes the cluster. The log
-//! level `latitude_access=debug` adds every command on data. Stored values are never logged.
+//! The access log: denials, bulk reads and deletions, and the arguments and outcome of each call that changes the
+//! cluster. The log level `latitude_access=debug` adds every command on data. Stored values are never logged.
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Write};
 
 use latitude_types::{Error, Reason};
 
 use super::Auth;
 use crate::auth::access::{self, DataAccess, Principal};
+use crate::auth::bulk_log::Line;
 
-/// The log target. It shares the prefix of the other targets, so their level filters apply to it.
+/// The log target. It logs at info unless the log filter names it.
 const TARGET: &str = "latitude_access";
 
 /// Logs the outcome of a call. A forwarded call is logged by the node that first received it.
@@ -60,6 +61,44 @@ pub(crate) fn command(
     let (user, from, span) = (principal.name(), principal.from(), (command.span)());
     let DataAccess { operation, keyspace, level, .. } = *command;
     let allowed = allowed.is_ok();
-    let start = span.start().escape_ascii();
-    tracing::debug!(target: TARGET, user, from, keyspace, operation, %start, consistency = %level, allowed);
+    let start = key_text(span.start());
+    tracing::debug!(target: TARGET, user, from, keyspace, operation, start, consistency = %level, allowed);
+}
+
+/// Logs a bulk read or deletion.
+pub(super) fn bulk(line: &Line) {
+    tracing::info!(
+        target: TARGET,
+        user = line.user.as_str(),
+        from = line.from.as_str(),
+        keyspace = line.keyspace.as_str(),
+        operation = line.operation.name(),
+        start = key_text(line.span.start()),
+        end = line.span.end().map(key_text),
+        read = line.read,
+        deleted = line.deleted,
+        took_ms = line.took.as_millis() as u64,
+        summary = line.is_summary.then_some(true),
+        outcome = line.outcome(),
+    );
+}
+
+/// A key as text that cannot end a line or control a terminal. Such bytes, and `%`, are written as in a URL.
+fn key_text(key: &[u8]) -> String {
+    let mut text = String::new();
+    let escape = |text: &mut String, bytes: &[u8]| {
+        for byte in bytes {
+            let _ = write!(text, "%{byte:02X}");
+        }
+    };
+    for chunk in key.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter.is_alphanumeric() || letter.is_ascii_punctuation() || letter == ' ' {
+                true if letter != '%' => text.push(letter),
+                _ => escape(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        escape(&mut text, chunk.invalid());
+    }
+    text
 }

@@ -75,6 +75,7 @@ async fn receive(scene: &mut Scene, round: Round) -> Result<Vec<(String, Sent)>>
             other => bail!("unexpected {other:?}"),
         };
         let name = format!("{verb} {}", key.escape_ascii());
+        ensure!(verb == "get" || sent.command.deleted_prefix_len == 1, "{name} lacks the prefix");
         // A retry is the same request.
         counts[kind] += usize::from(names.insert(name.clone()));
         ensure!(counts[kind] <= round[kind], "unexpected {name}");

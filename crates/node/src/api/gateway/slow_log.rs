@@ -7,7 +7,8 @@ use latitude_rpc::pb::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Gateway;
+use super::{Gateway, bulk};
+use crate::auth::access::Principal;
 use crate::host::events::EventKind;
 use crate::host::metrics::CommandLabels;
 use crate::host::stages::{Stage, Timeline};
@@ -33,6 +34,7 @@ struct RateLimit {
 /// A command in flight. If it is slow, it is logged when it ends, or when it is dropped because its caller has gone.
 pub(super) struct Timed<'a> {
     gateway: &'a Gateway,
+    principal: &'a Principal,
     pub(super) command: &'a mut v1::Command,
     pub(super) labels: CommandLabels,
     pub(super) timeline: Timeline,
@@ -43,6 +45,7 @@ impl Drop for Timed<'_> {
     fn drop(&mut self) {
         // Outside a runtime, the whole node is being dropped, and the clock is not that of the request.
         if !self.has_ended && tokio::runtime::Handle::try_current().is_ok() {
+            bulk::count_command(&self.gateway.auth, self.principal, self.command, None);
             self.end(Instant::now(), Some("CANCELLED"));
         }
     }
@@ -51,12 +54,20 @@ impl Drop for Timed<'_> {
 impl<'a> Timed<'a> {
     pub(super) fn new(
         gateway: &'a Gateway,
+        principal: &'a Principal,
         command: &'a mut v1::Command,
         timeline: Timeline,
     ) -> Self {
         // The command is cloned and forwarded, so it keeps no unchecked text.
         command.traceparent.truncate(parse_traceparent(&command.traceparent).map_or(0, str::len));
-        Self { gateway, labels: CommandLabels::of(command), command, timeline, has_ended: false }
+        Self {
+            gateway,
+            principal,
+            labels: CommandLabels::of(command),
+            command,
+            timeline,
+            has_ended: false,
+        }
     }
 
     /// `error` is the name of a reason.

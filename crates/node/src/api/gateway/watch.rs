@@ -8,6 +8,7 @@ use latitude_types::{Error, KeyspaceId, Reason};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::bulk::WatchCount;
 use super::{Gateway, stopping};
 use crate::auth::access::{self, DataAccess, Principal};
 use crate::auth::quota::Quota;
@@ -25,6 +26,7 @@ pub(crate) struct GuardedWatch {
     auth: Arc<Auth>,
     principal: Principal,
     watch: Watch,
+    count: WatchCount,
     /// Whether bytes were charged since the quota last had bandwidth.
     was_charged: bool,
 }
@@ -56,21 +58,25 @@ impl Gateway {
         if self.host.is_draining() {
             return Err(stopping());
         }
+        let is_initial = request.initial && request.position.is_empty();
         let watch = Watch::parse(self.kv.get()?, request).await?;
         labels.set_level(watch.level());
-        let watch =
-            GuardedWatch { auth: Arc::clone(&self.auth), principal, watch, was_charged: false };
+        let auth = Arc::clone(&self.auth);
+        let count = WatchCount::new(&auth, &principal, &watch, is_initial);
+        let mut watch = GuardedWatch { auth, principal, watch, count, was_charged: false };
         let allowed = watch.authorize();
         watch.with_access(|access| access_log::command(&watch.principal, access, &allowed));
-        allowed.map(|()| watch)
+        allowed.inspect_err(|error| watch.count.on_error(error))?;
+        Ok(watch)
     }
 }
 
 impl GuardedWatch {
     /// The next frame, within a second. Rights are checked after the read, so a revoked client gets no later write.
     pub(crate) async fn next(&mut self) -> Result<Frame, Error> {
-        let frame = self.watch.next().await?;
-        self.confirm()?;
+        let frame = self.watch.next().await.inspect_err(|error| self.count.on_error(error))?;
+        self.confirm().inspect_err(|error| self.count.on_error(error))?;
+        self.count.on_frame(&frame);
         let sent = if frame.events().next().is_none() { 0 } else { frame.encoded_len() };
         let bytes = sent.max(frame.scanned);
         if bytes > 0

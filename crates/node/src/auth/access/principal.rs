@@ -176,6 +176,11 @@ impl Principal {
         &self.0.from
     }
 
+    /// The remote address, which the principals of one connection share.
+    pub(crate) fn address(&self) -> &Arc<str> {
+        &self.0.from
+    }
+
     /// The user name. `None` for nodes, and without TLS.
     pub(crate) fn user(&self) -> Option<&str> {
         (!matches!(self.0.proof, Proof::Open | Proof::Node)).then_some(&self.0.name)
