@@ -58,6 +58,7 @@ mod snapshots;
 mod splits;
 mod sweeps;
 mod throttle;
+mod tokens;
 mod transaction_reads;
 mod transaction_workloads;
 mod transactions;

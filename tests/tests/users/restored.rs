@@ -21,6 +21,8 @@ async fn applications_log_in_to_a_restored_cluster_as_before() -> Result<()> {
         let token = created.split_whitespace().find(|word| word.starts_with("lat_"));
         tokens.push(token.context("the token is printed")?.to_owned());
     }
+    let expiring = old.root("admin user set shop --token --expires 8h", "")?;
+    let expired = old.root("admin user set shop --token --expires 1ms", "")?;
     old.root("put key value", "")?;
     let (code, _, error) =
         old.run(&format!("backup create {place} --users"), &[("LATITUDE_TOKEN", &tokens[0])], "")?;
@@ -45,6 +47,9 @@ async fn applications_log_in_to_a_restored_cluster_as_before() -> Result<()> {
         ensure!(keyspace.get("key").await?.value.is_some());
         refused(keyspace.get("other").await, Reason::PermissionDenied, "")?;
     }
+    new.with_token(0, &expiring)?.get("key").await?;
+    ensure!(new.root("admin user list", "")?.contains("(expires in 8 h)"));
+    refused(new.with_token(0, &expired)?.get("key").await, Reason::Unauthenticated, "has expired")?;
     refused(new.with_token(0, &tokens[1])?.get("key").await, Reason::Unauthenticated, "")?;
     // A load is exempt from the size limit, so the right to write is not enough.
     new.root("admin keyspace create maps --type map", "")?;

@@ -227,6 +227,16 @@ mod tests {
     }
 
     #[test]
+    fn an_expiring_token_in_a_backup_keeps_its_stored_bytes() {
+        let stored =
+            [&b"\x0a\x05\x0a\x03ada\x22\x25\x0a\x20"[..], &[8; 32], b"\x10\xac\x02"].concat();
+        let account = <v1::Account as prost::Message>::decode(&stored[..]).unwrap();
+        let user = user_from_wire(account, "node").unwrap();
+        let token = ExpiringToken { hash: [8; 32], expires_at_ms: 300 };
+        assert_eq!((user.tokens, user.expiring_tokens), (vec![], vec![token]));
+    }
+
+    #[test]
     fn an_account_that_set_user_could_not_create_is_refused() {
         let costly = "$argon2id$v=19$m=4000000000,t=2,p=1$c2FsdHNhbHQ$aGFzaA";
         for (account, why) in [
