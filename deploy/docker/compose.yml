@@ -14,6 +14,7 @@ x-node: &node
   stop_grace_period: 30s
   environment:
     LATITUDE_LISTEN: 0.0.0.0:7400
+    LATITUDE_INSECURE: "true"
     LATITUDE_JOIN: eu:7400,us:7400,ap:7400
     LATITUDE_MEMORY: 512MiB
 

@@ -141,6 +141,35 @@ async fn the_region_variable_places_a_new_node_and_never_moves_it() -> Result<()
     Ok(())
 }
 
+#[test]
+fn an_open_address_needs_certificates_or_insecure() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let check = |listen: &str, flags: &str, variables: &[(&str, &str)]| {
+        let line = format!("start --print-config --advertise a:1 --listen {listen}{flags}");
+        run(&line, dir.path(), variables)
+    };
+    for listen in ["127.0.0.1:0", "127.8.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "localhost:1"] {
+        check(listen, "", &[])?;
+    }
+    for listen in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "localhost.example:1"] {
+        for flags in ["", " --http-api", " --insecure false"] {
+            let refusal = check(listen, flags, &[]).err().map(|error| error.to_string());
+            ensure!(
+                refusal.is_some_and(|why| why.contains("LATITUDE_INSECURE")),
+                "{listen}{flags}"
+            );
+        }
+        for flags in [" --insecure", " --certs certs", " --certs certs --insecure"] {
+            check(listen, flags, &[])?;
+        }
+        check(listen, "", &[("LATITUDE_INSECURE", "true")])?;
+    }
+    let refused = run("start --store store --listen 192.0.2.1:1", dir.path(), &[]);
+    ensure!(refused.is_err_and(|why| why.to_string().contains("--insecure")));
+    ensure!(!dir.path().join("store").exists(), "the node made a store");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_advertises_the_name_that_it_listens_on_and_survives_sighup() -> Result<()> {
     let place = Place::new("name")?;

@@ -23,14 +23,22 @@ impl Address {
 
     /// Whether the host is a wildcard such as `0.0.0.0`.
     pub fn is_wildcard(&self) -> bool {
-        let (host, _) = self.split();
-        let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-        ip.is_ok_and(|ip| ip.is_unspecified())
+        self.ip().is_some_and(|ip| ip.is_unspecified())
+    }
+
+    /// Whether the host is a loopback address or `localhost`. Another name may later resolve to another address.
+    pub fn is_loopback(&self) -> bool {
+        self.split().0.eq_ignore_ascii_case("localhost")
+            || self.ip().is_some_and(|ip| ip.to_canonical().is_loopback())
     }
 
     /// Whether other machines can dial it: not a wildcard host, not port 0.
     pub fn can_be_dialled(&self) -> bool {
         !self.is_wildcard() && self.split().1 != "0"
+    }
+
+    fn ip(&self) -> Option<IpAddr> {
+        self.split().0.trim_start_matches('[').trim_end_matches(']').parse().ok()
     }
 
     fn split(&self) -> (&str, &str) {

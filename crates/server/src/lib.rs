@@ -63,7 +63,7 @@ Examples:
     latitude start
 
   One of three nodes in three regions; `latitude init` then initializes the cluster:
-    latitude start --region eu --listen 10.0.0.1:7400 \\
+    latitude start --region eu --listen 10.0.0.1:7400 --certs certs \\
         --join 10.0.0.1:7400,10.1.0.1:7400,10.2.0.1:7400 --round-trip-max 250ms
 
   From a file, with one setting changed:

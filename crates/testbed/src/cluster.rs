@@ -276,7 +276,8 @@ impl ClusterBuilder {
             holds_input: self.is_fixture,
         };
         if let Some(hosts) = &self.hosts {
-            start = hosts.program_on(&config.name, start);
+            // Only this process reaches the hosts' network. The previous release would reject the flag.
+            start = hosts.program_on(&config.name, start.env("LATITUDE_INSECURE", "true"));
         }
         let path = |suffix: &str| self.dir.join(format!("{}.{suffix}", config.name));
         let defects = match &self.preload {

@@ -18,6 +18,8 @@ advertise = "10.0.0.1:7400"
 advertise_from = { us = "203.0.113.1:7400", ap = "[2001:db8::1]:7400" }
 join = ["10.0.0.1:7400", "10.1.0.1:7400"]
 rebalance = true
+[security]
+insecure = true
 [limits]
 cache_size = "1GiB"
 free_space_floor = 0

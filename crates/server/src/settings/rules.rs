@@ -69,6 +69,13 @@ fn check_security(settings: &Settings, sources: &Sources<'_>) -> Result<(), Conf
         let message = "has no effect without certs: without them no connection is encrypted";
         return Err(sources.error("allow_plaintext", message));
     }
+    if settings.certs.is_none() && !settings.insecure && !settings.listen.is_loopback() {
+        let message = format!(
+            "is {}, which is not a loopback address, and the node has no certificates, so every client that reaches it could read and change all data: set --certs, or in a trusted network --insecure (LATITUDE_INSECURE=true)",
+            settings.listen
+        );
+        return Err(sources.error("listen", message));
+    }
     if settings.node_cert_name.is_empty() {
         let message = "is empty: any certificate without a name would be accepted as a node";
         return Err(sources.error("node_cert_name", message));

@@ -31,8 +31,7 @@ settings! {
 
         /// The address to listen on, for gRPC and HTTP
         ///
-        /// Port 0 picks a free port. Without --certs, any client that reaches the address can read and change all
-        /// data: listen beyond this machine only with certificates, or in a trusted network.
+        /// Port 0 picks a free port. Any host but a loopback address or localhost needs --certs or --insecure.
         listen: Address { value: "ADDR", default: Address::DEFAULT }
 
         /// The address that other nodes and clients use to reach this node
@@ -98,6 +97,12 @@ settings! {
         /// DIR contains ca.crt, node.crt and node.key, which `latitude certs` creates. The node reloads them when they
         /// change, and on SIGHUP.
         certs: Option<PathBuf> { value: "DIR", default: "" => None }
+
+        /// Without --certs: allow a --listen address that other machines can reach
+        ///
+        /// Every client that reaches the address can then read and change all data, so use it only in a trusted
+        /// network. It has no effect with --certs.
+        insecure: bool { value: "BOOL", default: "false" }
 
         /// With --certs: also accept connections without TLS, while you enable TLS node by node
         allow_plaintext: bool { value: "BOOL", default: "false" }
