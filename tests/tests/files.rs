@@ -23,6 +23,7 @@ async fn commands_handle_files_scripts_and_prefixes() -> Result<()> {
     node.serves().await?;
     let cli = Cli::new(&[node.address()], dir.path());
     an_export_keeps_formulas_as_text_and_the_file_private(&cli).await?;
+    a_new_file_is_private_and_a_replaced_one_keeps_its_mode(&cli).await?;
     a_bad_file_is_refused_with_its_cause(&cli).await?;
     a_windows_script_stores_no_carriage_return(&cli).await?;
     an_unknown_keyspace_or_region_is_named(&cli).await?;
@@ -46,6 +47,27 @@ async fn an_export_keeps_formulas_as_text_and_the_file_private(cli: &Cli) -> Res
     ensure!(file.metadata()?.permissions().mode() & 0o777 == 0o600, "the file is not private");
     cli.ok("import rows.csv -k copy").await?;
     ensure!(run(cli, 0, "scan -k copy", b"").await? == rows);
+    Ok(())
+}
+
+async fn a_new_file_is_private_and_a_replaced_one_keeps_its_mode(cli: &Cli) -> Result<()> {
+    let reject = "import - --format jsonl --on-error continue --rejects rejects.jsonl";
+    for (name, line, input) in [
+        ("all.jsonl", "export --out all.jsonl", ""),
+        ("value", "get a --out value", ""),
+        ("bundle.tar.gz", "admin debug-bundle bundle.tar.gz", ""),
+        ("rejects.jsonl", reject, "{\"value\":\"no key\"}\n"),
+        ("saved", "shell", "session new\nget a\nsession save saved\n"),
+    ] {
+        let file = cli.dir.join(name);
+        for mode in [0o600, 0o644] {
+            let ran = tokio::task::block_in_place(|| cli.run_blocking(line, input.as_bytes()))?;
+            let found = file.metadata().map(|file| (file.permissions().mode() & 0o777, file.len()));
+            ensure!(matches!(found, Ok((of, 1..)) if of == mode), "{line}: {found:?}, {ran:?}");
+            fs::write(&file, "")?;
+            fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
+        }
+    }
     Ok(())
 }
 

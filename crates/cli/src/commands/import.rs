@@ -32,7 +32,7 @@ use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::printable;
 use crate::output::human::count;
 use crate::output::progress::Progress;
-use crate::output::sink::refuse_overwrite;
+use crate::output::sink::{create_private, refuse_overwrite};
 use crate::output::{Format, Output};
 use crate::rows::{
     Columns, Dump, HeaderError, Layout, OpenError, Parser, Pieces, RowFormat, Shape, Source,
@@ -413,7 +413,7 @@ async fn open(path: &Path, context: &Context) -> Result<gzip::Input, Failure> {
 
 /// Creates the file for rejected lines.
 fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
-    let file = File::create(path).map_err(|error| {
+    let file = create_private(path).map_err(|error| {
         Failure::Usage(format!("{} cannot be written: {error}", path.display()))
     })?;
     Ok(BufWriter::new(file))

@@ -1,9 +1,9 @@
-//! Writes an output file atomically.
+//! Writes an output file atomically. Only its owner can read a new file, because it has users' data.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, BufWriter, Seek, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -11,6 +11,9 @@ use rustix::fs::{AtFlags, CWD, linkat};
 
 use super::Output;
 use crate::failure::Failure;
+
+/// The mode of a new file.
+const PRIVATE: u32 = 0o600;
 
 /// The destination of a command's data.
 pub(crate) enum Sink {
@@ -83,6 +86,11 @@ impl Sink {
     }
 }
 
+/// Creates or truncates a file that is written in place. An existing file keeps its mode.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(PRIVATE).open(path)
+}
+
 /// Refuses an output file that is one of the command's inputs, under any name.
 pub(crate) fn refuse_overwrite(
     flag: &str,
@@ -107,7 +115,10 @@ pub(crate) fn refuse_overwrite(
 fn publish(mut file: File, path: &Path) -> io::Result<()> {
     let replaced = path.metadata().ok();
     let prepare = |file: &File| {
-        replaced.as_ref().map_or(Ok(()), |replaced| inherit(file, replaced))?;
+        match &replaced {
+            Some(replaced) => inherit(file, replaced)?,
+            None => make_private(file)?,
+        }
         file.sync_all()
     };
     prepare(&file)?;
@@ -122,8 +133,7 @@ fn publish(mut file: File, path: &Path) -> io::Result<()> {
         Ok(linked) => linked.into_temp_path(),
         // Only Linux can link an unnamed file, and not on every file system.
         Err(_) => {
-            let mode = if replaced.is_some() { 0o600 } else { 0o666 };
-            builder.permissions(Permissions::from_mode(mode));
+            builder.permissions(Permissions::from_mode(PRIVATE));
             let mut copy = builder.tempfile_in(directory(path))?;
             file.rewind()?;
             io::copy(&mut file, copy.as_file_mut())?;
@@ -132,6 +142,15 @@ fn publish(mut file: File, path: &Path) -> io::Result<()> {
         }
     };
     Ok(named.persist(path)?)
+}
+
+fn make_private(file: &File) -> io::Result<()> {
+    use io::ErrorKind::{PermissionDenied, Unsupported};
+    match file.set_permissions(Permissions::from_mode(file.metadata()?.mode() & PRIVATE)) {
+        // Some file systems have one mode for all files.
+        Err(error) if matches!(error.kind(), PermissionDenied | Unsupported) => Ok(()),
+        changed => changed,
+    }
 }
 
 /// Copies the owner, group and permissions of `replaced`, as far as this process may.

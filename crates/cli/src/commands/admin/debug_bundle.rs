@@ -143,7 +143,7 @@ impl Bundle {
         for (name, text) in &self.files {
             let mut header = tar::Header::new_ustar();
             header.set_size(text.len() as u64);
-            header.set_mode(0o644);
+            header.set_mode(0o600);
             header.set_uid(0);
             header.set_gid(0);
             header.set_mtime(unix_seconds);

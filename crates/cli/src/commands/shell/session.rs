@@ -1,5 +1,7 @@
 //! The `session` commands of the shell.
 
+use std::io::Write;
+
 use latitude_client::Session;
 use serde_json::json;
 
@@ -7,6 +9,7 @@ use super::line::SessionCommand;
 use super::state::State;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::output::sink::create_private;
 use crate::output::{Format, Output};
 use crate::session_file;
 
@@ -28,9 +31,9 @@ pub(super) fn run(
         },
         SessionCommand::Save { file } => {
             let line = token.map_or_else(String::new, |token| token + "\n");
-            std::fs::write(&file, line).map_err(|error| {
-                Failure::Usage(format!("{} cannot be written: {error}", file.display()))
-            })?;
+            create_private(&file).and_then(|mut to| to.write_all(line.as_bytes())).map_err(
+                |error| Failure::Usage(format!("{} cannot be written: {error}", file.display())),
+            )?;
         }
         SessionCommand::Load { file } => {
             context.begin_session(state.to.clone(), session_file::load(&file)?);
