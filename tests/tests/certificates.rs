@@ -73,6 +73,22 @@ fn a_name_revokes_the_certificates_that_were_written_elsewhere() -> Result<()> {
 }
 
 #[test]
+fn a_replaced_certificate_can_still_be_revoked() -> Result<()> {
+    let workdir = WorkDir::new()?;
+    for line in ["client ada", "client ada --overwrite", "node", "node --overwrite", "revoke ada"] {
+        workdir.run(&format!("certs {line}"))?;
+    }
+    let listed = workdir.run("certs list")?;
+    ensure!(listed.matches(": ada, revoked").count() == 2, "{listed}");
+    let replaced = listed.lines().find(|line| line.starts_with("certs/issued/node."));
+    let (file, _) = replaced.and_then(|line| line.split_once(':')).context("it has no copy")?;
+    workdir.run(&format!("certs revoke {file}"))?;
+    let listed = workdir.run("certs list")?;
+    ensure!(listed.matches(", revoked").count() == 3, "{listed}");
+    Ok(())
+}
+
+#[test]
 fn no_command_damages_an_authority() -> Result<()> {
     let workdir = WorkDir::new()?;
     workdir.run("certs init --certs other")?;

@@ -60,7 +60,8 @@ enum CertsCommand {
     /// Revoke certificates by adding them to ca.crl
     ///
     /// Copy ca.crl next to the ca.crt of every node. Within two seconds, the node refuses the certificates and closes
-    /// their connections. Revoke a certificate before you replace its file with --overwrite.
+    /// their connections. Clients need the file to refuse a revoked node. The name of a client revokes all its
+    /// certificates, also those that --overwrite has replaced.
     Revoke {
         /// A certificate file, or the name of a client
         #[arg(value_name = "CERT", required_unless_present = "serial")]
@@ -105,7 +106,7 @@ struct IssueArgs {
     /// The validity period
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace an existing certificate
+    /// Replace an existing certificate, which stays valid until it expires or is revoked
     #[arg(long)]
     overwrite: bool,
 }
@@ -217,12 +218,16 @@ fn issue(
         });
     }
     share_authority(dir, out)?;
+    let is_elsewhere = out.canonicalize().ok() != dir.canonicalize().ok();
+    if !is_elsewhere && let Ok(replaced) = certificates(&at.certificate) {
+        // It stays valid, so `certs revoke` must still find it.
+        keep_copy(dir, name, &replaced[0])?;
+    }
     at.write(pair, args.overwrite)?;
     let issued = certificates(&at.certificate)?.swap_remove(0);
-    if out.canonicalize().ok() != dir.canonicalize().ok() {
-        let copy = dir.join(ISSUED).join(format!("{name}.{}.crt", hex::encode(&issued.serial)));
+    if is_elsewhere {
         // The authority may be on a read-only mount.
-        if let Err(error) = write(&copy, &pair.certificate, 0o644, true) {
+        if let Err(error) = keep_copy(dir, name, &issued) {
             output.note(&format!(
                 "warning: keep the certificate's file for `certs revoke`, because {error:#}"
             ))?;
@@ -231,6 +236,12 @@ fn issue(
     let (certificate, key) = (at.certificate.display(), at.key.display());
     output.line(&format!("wrote {certificate} and {key}, valid until {}", issued.expires_text))?;
     Ok(())
+}
+
+/// Adds a certificate to the authority's [`copies`].
+fn keep_copy(dir: &Path, name: &str, certificate: &Certificate) -> anyhow::Result<()> {
+    let copy = dir.join(ISSUED).join(format!("{name}.{}.crt", hex::encode(&certificate.serial)));
+    write(&copy, &pem("CERTIFICATE", certificate.der()), 0o644, true)
 }
 
 /// Copies ca.crt and ca.crl from `dir` to `out`. Keeps a ca.crt that already contains these authorities: it
@@ -271,7 +282,7 @@ fn files_in(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths)
 }
 
-/// The authority's copies of the certificates that it has written elsewhere.
+/// The authority's copies of the certificates that it has replaced, or written elsewhere.
 fn copies(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let issued = dir.join(ISSUED);
     if issued.exists() { files_in(&issued) } else { Ok(Vec::new()) }

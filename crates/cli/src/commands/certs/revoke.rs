@@ -50,7 +50,7 @@ pub(super) fn run(
     }
     let path = dir.join(FILE);
     output.note(&format!(
-        "copy {} next to the ca.crt of every node: until then, the node accepts the certificate",
+        "copy {} next to the ca.crt of every node, and of every client if you have revoked a node: until then, they accept the certificate",
         path.display()
     ))?;
     Ok(())
@@ -83,8 +83,7 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Vec<Certif
     let name = target.display();
     let in_dir = [format!("client.{name}.crt"), format!("{name}.crt")].map(|file| dir.join(file));
     let path = std::iter::once(target.to_path_buf()).chain(in_dir).find(|path| path.is_file());
-    let mut found =
-        if target.is_file() { Vec::new() } else { written_elsewhere(dir, target, authority)? };
+    let mut found = if target.is_file() { Vec::new() } else { copies_of(dir, target, authority)? };
     if path.is_none() && !found.is_empty() {
         return Ok(found);
     }
@@ -109,8 +108,8 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Vec<Certif
     Ok(found)
 }
 
-/// The certificates that `authority` has issued to a client with `--out`.
-fn written_elsewhere(
+/// The certificates that `authority` has issued to a client with `--out`, or has replaced.
+fn copies_of(
     dir: &Path,
     client: &Path,
     authority: &Certificate,
