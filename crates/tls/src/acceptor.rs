@@ -121,12 +121,20 @@ async fn authenticate(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<O
     let server = configs.server.clone();
     let server = server
         .ok_or_else(|| io::Error::other("cannot accept TLS connections without a certificate"))?;
-    let stream = TlsAcceptor::from(server).accept(stream).await.map_err(explained)?;
+    let stream = match TlsAcceptor::from(server).accept(stream).into_fallible().await {
+        Ok(stream) => stream,
+        Err((error, mut stream)) => {
+            close_after_reply(&mut stream).await;
+            return Err(explained(error));
+        }
+    };
     let opener = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
         Some(certificate) => configs.verifier.identity(certificate).map_err(io::Error::other)?,
         None => Identity::Anonymous,
     };
     let stream = Stream::new(stream, Arc::clone(inner), None, configs);
+    // Connections between nodes stay open, so that a missed renewal does not stop the cluster.
+    let stream = if opener == Identity::Node { stream } else { stream.ending_at_expiry() };
     Ok(Some(Connection::new(stream).opened_by(opener)))
 }
 
@@ -135,14 +143,21 @@ async fn refuse(stream: &mut TcpStream, first: u8) -> io::Result<()> {
     // HTTP/2 begins with `PRI`. No HTTP/1 method that a node serves begins with P.
     let answer = if first == b'P' { &ALERT } else { HTTP };
     stream.write_all(answer).await?;
-    stream.shutdown().await?;
-    // Closing a socket with unread data resets the connection, and the reply would be lost.
+    close_after_reply(stream).await;
+    Ok(())
+}
+
+/// Reads until the client closes. Closing a socket with unread data resets the connection, and the client would report
+/// that instead of the reply.
+async fn close_after_reply(stream: &mut TcpStream) {
+    if stream.shutdown().await.is_err() {
+        return;
+    }
     let mut rest = [0; 1024];
     while timeout(Duration::from_secs(1), stream.read(&mut rest))
         .await
         .is_ok_and(|read| read.is_ok_and(|len| len > 0))
     {}
-    Ok(())
 }
 
 /// Logs at most one failed handshake a minute, and counts the others.

@@ -12,6 +12,7 @@
 mod acceptor;
 mod certificate;
 mod configs;
+mod expiry;
 mod explain;
 mod files;
 mod net;

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::StreamExt;
 use latitude_rpc::net::{Connection, Net, Tcp};
@@ -284,6 +284,36 @@ async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_ones() {
     fs::write(authority.file("ca", "crl"), "").unwrap();
     assert!(server.reload().unwrap_err().to_string().contains("ca.crl: it is damaged"));
     assert!(server.warnings(&address).concat().contains("which is revoked"));
+}
+
+#[tokio::test]
+async fn an_expiry_ends_the_connections_of_a_client_but_not_of_a_node() {
+    let authority = Authority::new();
+    let address = serve(&authority.node(&CertSpec { file: "server", ..NODE })).await;
+    let short_lived: fn(&mut CertificateParams) = |params| {
+        let soon = UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(3);
+        params.not_after = date_time_ymd(1970, 1, 1) + soon;
+    };
+    let open = async |spec: &CertSpec| connect(&authority.signed(spec), &address).await.unwrap().1;
+    // Grace's file also has a certificate that her chain does not need.
+    let grace = CertSpec { file: "grace", name: "grace", ..ADA };
+    authority.sign(&grace);
+    authority.sign_with(&NODE, short_lived);
+    let chain = ["grace", "node"].map(|name| fs::read(authority.file(name, "crt")).unwrap());
+    fs::write(authority.file("grace", "crt"), chain.concat()).unwrap();
+    let survivors = [open(&NODE).await, open(&grace).await];
+    authority.sign_with(&ADA, short_lived);
+    let (busy, mut idle) = (open(&ADA).await, open(&ADA).await);
+
+    closed(busy).await;
+    tokio::time::timeout(Duration::from_secs(60), idle.read_u8()).await.unwrap().unwrap_err();
+    let error = refusal(&authority.signed(&ADA), &address).await;
+    assert!(error.contains("our certificate has expired"), "{error}");
+    for mut connection in survivors {
+        connection.write_u8(7).await.unwrap();
+        connection.flush().await.unwrap();
+        assert_eq!(connection.read_u8().await.unwrap(), 7);
+    }
 }
 
 #[tokio::test(start_paused = true)]
