@@ -28,9 +28,9 @@ type connection struct {
 
 // dial does not wait: the first call connects.
 func dial(t *target, address string) (*connection, *pb.Error) {
-	security := insecure.NewCredentials()
+	var security credentials.TransportCredentials = plaintext{insecure.NewCredentials()}
 	if t.tls != nil {
-		security = credentials.NewTLS(t.tls.config())
+		security = revocable{credentials.NewTLS(t.tls.config()), t.tls}
 	}
 	// With its own resolver, gRPC tries all addresses of a name, 250 ms apart.
 	conn, err := grpc.NewClient("dns:///"+address,
@@ -66,5 +66,5 @@ func (c *connection) failure(err error) *pb.Error {
 			return failure
 		}
 	}
-	return unanswered("%s: %s", c.address, found.Message())
+	return unanswered("%s: %s", c.address, tlsCause(found.Message()))
 }

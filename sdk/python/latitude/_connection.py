@@ -5,16 +5,18 @@ retry on new ones.
 """
 
 import functools
+import itertools
 import os
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
-from . import _background, _fork, _gevent, _janitor, _wait
+from . import _background, _fork, _gevent, _handshake, _janitor, _wait
+from ._tls import Trust
 from ._url import Url
 from .errors import unreachable
 from .v1 import types_pb2 as types
@@ -26,6 +28,12 @@ _OPTIONS = (
     ("grpc.enable_http_proxy", 0),
 )
 
+# The time limit of a handshake that finds the cause of a failed connection.
+_EXPLAIN_SECONDS = 2.0
+# A connection that is in use reads the revocation list this often.
+_RECHECK_SECONDS = 1.0
+
+T = TypeVar("T")
 Outcome = bytes | types.Error
 
 _opening = threading.RLock()
@@ -33,6 +41,10 @@ _open: set["Connection"] = set()
 # The parent's connections. Closing or freeing one would shut down the socket that the parent still uses.
 _inherited: list["Connection"] = []
 _threads: set[threading.Thread] = set()
+
+
+class _RefusedError(Exception):
+    """The connection's node has not passed the check against the revocation list."""
 
 
 class Stream:
@@ -61,14 +73,20 @@ class Connection:
     def __init__(self, url: Url, address: str) -> None:
         self.address = address
         self._headers = url.headers
-        target = f"dns:///{address}"
+        self._tls, self._rechecked_at = url.tls, _wait.now()
+        self._trust = trust = url.tls.current() if url.tls else None
+        # With a revocation list, the channel opens after the node's check. If that fails, `_refusal` has the cause.
+        self._channel: grpc.Channel | None = None
+        self._refusal = "the node's certificate was not checked"
+        self._checked = threading.Event()
         with _opening:
             _keep_grpc_running()
             _gevent.prepare(len(_threads))
-            if url.tls is None:
-                self._channel = grpc.insecure_channel(target, _OPTIONS)
+            if trust and trust.has_list:
+                _background.thread(functools.partial(self._check, trust)).start()
             else:
-                self._channel = grpc.secure_channel(target, url.tls.credentials(), _OPTIONS)
+                self._open_channel(trust.credentials(address) if trust else None)
+                self._checked.set()
             _open.add(self)
             _janitor.start()
 
@@ -76,17 +94,19 @@ class Connection:
         """Passes the reply or the failure to `done`."""
 
         def call() -> None:
+            until = _wait.now() + seconds
             try:
-                invoke: Any = self._channel.unary_unary(f"/latitude.v1.{method}")
+                channel = self._await_channel(min(seconds, threading.TIMEOUT_MAX))
+                invoke: Any = channel.unary_unary(f"/latitude.v1.{method}")
                 # gRPC would add a timeout to `time.time()`, which a test may have frozen in the past.
                 future, ended = invoke.future(request, metadata=self._headers), threading.Event()
                 future.add_done_callback(lambda _: ended.set())
-                if not ended.wait(min(seconds, threading.TIMEOUT_MAX)):
+                if not ended.wait(min(until - _wait.now(), threading.TIMEOUT_MAX)):
                     future.cancel()
                 outcome = future.result()
             except grpc.FutureCancelledError:
                 outcome = unreachable(f"no reply in time from {self.address}", was_sent=True)
-            except (grpc.RpcError, ValueError) as error:
+            except (grpc.RpcError, ValueError, _RefusedError) as error:
                 outcome = self._failure(error)
             done(outcome)
 
@@ -98,16 +118,18 @@ class Connection:
 
         def call() -> None:
             try:
-                kind = self._channel.unary_stream if isinstance(request, bytes) else self._channel.stream_stream
+                channel = self._await_channel(None)
+                kind = channel.unary_stream if isinstance(request, bytes) else channel.stream_stream
                 invoke: Any = kind(f"/latitude.v1.{method}")
-                replies = invoke(request, metadata=self._headers)
+                sent = request if isinstance(request, bytes) else self._while_trusted(request)
+                replies = invoke(sent, metadata=self._headers)
                 stream.attach(replies)
-                for reply in replies:
+                for reply in self._while_trusted(replies):
                     receive(reply)
                     if stream.is_cancelled:
                         break
                 failure = unreachable(f"{self.address} has ended the stream", was_sent=True)
-            except (grpc.RpcError, ValueError, DecodeError) as error:
+            except (grpc.RpcError, ValueError, DecodeError, _RefusedError) as error:
                 failure = self._failure(error)
             stream.attach(None)
             receive(failure)
@@ -128,15 +150,71 @@ class Connection:
                 _open.remove(self)
                 if not _open:
                     _janitor.stop()
-                start_thread(self._channel.close)
+                self._checked.set()
+                if self._channel is not None:
+                    start_thread(self._channel.close)
+
+    def _open_channel(self, credentials: grpc.ChannelCredentials | None) -> None:
+        target = f"dns:///{self.address}"
+        if credentials is None:
+            self._channel = grpc.insecure_channel(target, _OPTIONS)
+        else:
+            self._channel = grpc.secure_channel(target, credentials, _OPTIONS)
+
+    def _check(self, trust: Trust) -> None:
+        try:
+            credentials = trust.credentials(self.address)
+            with _opening:
+                if self in _open:
+                    self._open_channel(credentials)
+        except OSError as error:
+            self._refusal = str(error)
+        finally:
+            self._checked.set()
+
+    def _await_channel(self, seconds: float | None) -> grpc.Channel:
+        if not self._checked.wait(seconds):
+            raise _RefusedError(f"no reply in time from {self.address}")
+        if self._channel is None or not self._recheck():
+            raise _RefusedError(f"{self.address}: {self._refusal}")
+        return self._channel
+
+    def _while_trusted(self, messages: Iterator[T]) -> Iterator[T]:
+        return itertools.takewhile(lambda _: self._recheck(), messages) if self._tls else messages
+
+    def _recheck(self) -> bool:
+        """Closes the connection after any new revocation, because gRPC does not reveal its node's certificate."""
+        if self._tls and self._trust and _wait.now() - self._rechecked_at >= _RECHECK_SECONDS:
+            revoked = self._tls.current().revoked
+            if revoked is not self._trust.revoked and not revoked <= self._trust.revoked:
+                # A fork waits for this thread, and meanwhile `close` would block.
+                if not self.is_closed:
+                    self.close()
+                return False
+            self._rechecked_at = _wait.now()
+        return True
 
     def _failure(self, error: Exception) -> types.Error:
+        if isinstance(error, _RefusedError) and not self.is_closed:
+            return unreachable(str(error), was_sent=False)
         if not isinstance(error, grpc.Call) or self.is_closed:
             return unreachable(f"the connection to {self.address} was closed", was_sent=True)
         for name, value in error.trailing_metadata() or ():
             if name == "grpc-status-details-bin" and isinstance(value, bytes) and (found := _details(value)):
                 return found
-        return unreachable(f"{self.address}: {error.details()}", was_sent=True)
+        return unreachable(f"{self.address}: {self._cause(error.details() or '')}", was_sent=True)
+
+    def _cause(self, details: str) -> str:
+        """Repeats a handshake that has failed after TCP had connected, because gRPC's text hides the cause."""
+        if details.startswith("failed to connect to all") and "connect to remote host" not in details:
+            try:
+                if self._trust:
+                    self._trust.repeat_handshake(self.address, _EXPLAIN_SECONDS)
+                else:
+                    _handshake.expect_plaintext(self.address, _EXPLAIN_SECONDS)
+            except OSError as error:
+                return str(error) if isinstance(error, _handshake.TlsError) else details
+        return details
 
 
 @functools.cache

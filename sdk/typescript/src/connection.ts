@@ -10,6 +10,8 @@ import * as grpc from "@grpc/grpc-js";
 import { Failure } from "./failure.js";
 import { ErrorSchema } from "./generated/latitude/v1/types_pb.js";
 import { REPLY_BYTES_MAX } from "./progress.js";
+import { cause, isHandshakeFailure, SPEAKS_TLS, speaksTls } from "./tls-causes.js";
+import type { Security } from "./tls.js";
 import type { Url } from "./url.js";
 
 const OPTIONS: grpc.ChannelOptions = {
@@ -24,23 +26,33 @@ const OPTIONS: grpc.ChannelOptions = {
   "grpc-node.flow_control_window": 4 << 20,
 };
 
-const toBuffer = (bytes: Uint8Array) => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
-const toBytes = (buffer: Buffer): Uint8Array => new Uint8Array(buffer.buffer, buffer.byteOffset, buffer.length);
-
 export class Connection {
   readonly #client: grpc.Client;
   readonly #metadata = new grpc.Metadata();
   readonly #calls = new Set<{ cancel(): void }>();
+  readonly #host: string;
+  readonly #security: Security | undefined;
   #isClosed = false;
+
+  // Every message passes one of these two. If one throws, gRPC drops the message and fails its call.
+  readonly #toBuffer = (bytes: Uint8Array): Buffer => {
+    this.#security?.recheck();
+    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  };
+  readonly #toBytes = (buffer: Buffer): Uint8Array => {
+    this.#security?.recheck();
+    return new Uint8Array(buffer.buffer, buffer.byteOffset, buffer.length);
+  };
 
   constructor(
     { tls, authorization }: Url,
     readonly address: string,
   ) {
     const host = address.replace(/^\[|\]?:\d+$/g, "");
+    [this.#host, this.#security] = [host, tls?.secure(host)];
     // gRPC sends the host as the TLS server name, which must not be an IP address. `Tls` still verifies the host.
     const name = tls && isIP(host) ? { "grpc.ssl_target_name_override": "latitude.invalid" } : {};
-    const credentials = tls?.credentials(host) ?? grpc.credentials.createInsecure();
+    const credentials = this.#security?.credentials ?? grpc.credentials.createInsecure();
     // Even for an IP address, the DNS resolver waits for a timer, which a test may have faked.
     const target = isIPv4(host) ? `ipv4:${address}` : `dns:///${address}`;
     this.#client = new grpc.Client(target, credentials, { ...OPTIONS, ...name });
@@ -51,21 +63,21 @@ export class Connection {
     if (this.#isClosed) return Promise.resolve(this.failure(undefined));
     return new Promise((resolve) => {
       const [path, options] = [`/latitude.v1.${method}`, { deadline: Date.now() + timeoutMs }];
-      const done = (error: unknown, reply?: Uint8Array) => resolve(reply ?? this.failure(error));
-      this.#track(this.#client.makeUnaryRequest(path, toBuffer, toBytes, request, this.#metadata, options, done));
+      const done = (error: unknown, reply?: Uint8Array) => resolve(reply ?? this.#explain(error));
+      this.#track(this.#client.makeUnaryRequest(path, this.#toBuffer, this.#toBytes, request, this.#metadata, options, done));
     });
   }
 
   commands(): grpc.ClientDuplexStream<Uint8Array, Uint8Array> {
     const path = "/latitude.v1.Latitude/Stream";
-    return this.#track(this.#client.makeBidiStreamRequest(path, toBuffer, toBytes, this.#metadata));
+    return this.#track(this.#client.makeBidiStreamRequest(path, this.#toBuffer, this.#toBytes, this.#metadata));
   }
 
   /** Yields the frames of a watch, and at last a failure. The signal cancels the call. */
   async *watch(request: Uint8Array, signal: AbortSignal): AsyncGenerator<Uint8Array, Failure> {
     const path = "/latitude.v1.Latitude/Watch";
     try {
-      const call = this.#track(this.#client.makeServerStreamRequest(path, toBuffer, toBytes, request, this.#metadata));
+      const call = this.#track(this.#client.makeServerStreamRequest(path, this.#toBuffer, this.#toBytes, request, this.#metadata));
       signal.addEventListener("abort", () => call.cancel());
       for await (const frame of call) yield frame as Uint8Array;
       return Failure.unanswered(`${this.address} has ended the stream`);
@@ -87,7 +99,15 @@ export class Connection {
     const { metadata, details, message } = error as Partial<grpc.ServiceError>;
     const [status] = metadata?.get("grpc-status-details-bin") ?? [];
     const found = status instanceof Buffer ? findError(status) : undefined;
-    return found ?? Failure.unanswered(`${this.address}: ${details ?? message}`);
+    return found ?? Failure.unanswered(`${this.address}: ${cause(details ?? message ?? "")}`);
+  }
+
+  /** Like `failure`, but it also detects a node that requires TLS, which gRPC's text does not show. */
+  async #explain(error: unknown): Promise<Failure> {
+    const failure = this.failure(error);
+    if (this.#security || this.#isClosed || !isHandshakeFailure((error as Partial<grpc.ServiceError>).details ?? "")) return failure;
+    const isTls = await speaksTls(this.#host, Number(this.address.split(":").at(-1)));
+    return isTls ? Failure.unanswered(`${this.address}: ${SPEAKS_TLS}`) : failure;
   }
 
   #track<C extends grpc.ClientUnaryCall>(call: C): C {
