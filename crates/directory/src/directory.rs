@@ -160,8 +160,13 @@ impl Directory {
         }
         // A dropped keyspace loses its options.
         let active = keyspaces.values().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        // A right guess compresses better, so the sizes on the network would reveal keys that a user may not read.
+        let hidden = self.users.partly_hidden_keyspaces();
         self.compressed = active
             .filter(|keyspace| !keyspace.options.uncompressed)
+            .filter(|keyspace| {
+                !hidden.contains(&None) && !hidden.contains(&Some(keyspace.name.as_str()))
+            })
             .map(|keyspace| keyspace.id)
             .collect();
         self.keyspaces = keyspaces;
@@ -198,7 +203,8 @@ impl Directory {
         self.text_row(&key::splits()).is_some()
     }
 
-    /// Whether nodes may compress a keyspace's data for each other. Never for the meta range or an unknown keyspace.
+    /// Whether nodes may compress a keyspace's data for each other. Never for the meta range, an unknown keyspace, or
+    /// one that hides keys from one of its users.
     pub fn compresses(&self, keyspace: KeyspaceId) -> bool {
         self.compressed.contains(&keyspace)
     }
@@ -507,6 +513,49 @@ mod tests {
         assert!(directory.range(RangeId(7)).is_none(), "its keyspace was never finished");
         let here: Vec<_> = directory.replicas_on(NodeId(1)).map(|(_, range)| range.id.0).collect();
         assert_eq!(here, [1, 4]);
+    }
+
+    #[test]
+    fn a_keyspace_that_hides_keys_from_one_of_its_users_is_not_compressed() {
+        use crate::users::Right::{Admin, Read, Write};
+        let role = |name: &str, right, keyspace: Option<&str>, prefix: &str| Role {
+            name: name.into(),
+            rights: [right].into(),
+            keyspace: keyspace.map(Into::into),
+            prefix: prefix.into(),
+            level_max: Level::Strict,
+        };
+        let roles = [
+            role("admin", Admin, None, ""),
+            role("read all", Read, None, ""),
+            role("read a", Read, Some("a"), ""),
+            role("write a", Write, Some("a"), ""),
+            role("read a/eu", Read, Some("a"), "eu/"),
+            role("write eu", Write, None, "eu/"),
+        ];
+        for (granted, expected) in [
+            (&["admin", "read a"][..], [true, true]),
+            (&["write a"], [false, true]),
+            (&["read a/eu"], [false, true]),
+            (&["write a", "read a"], [true, true]),
+            (&["write eu"], [false, false]),
+            (&["write eu", "read all"], [true, true]),
+        ] {
+            let granted = granted.iter().map(ToString::to_string).collect();
+            let user = User { name: "ada".into(), roles: granted, ..User::default() };
+            let mut records = vec![(key::user("ada"), user.encode())];
+            records.extend(roles.iter().map(|role| (key::role(&role.name), role.encode())));
+            for (id, name) in [(16, "a"), (17, "b")] {
+                let record = keyspace(id, name, KeyspaceState::Active, &[]);
+                records.push((key::keyspace(name), record.encode()));
+            }
+            let directory = directory(&records);
+            assert_eq!(
+                [16, 17].map(|id| directory.compresses(KeyspaceId(id))),
+                expected,
+                "{user:?}"
+            );
+        }
     }
 
     #[test]

@@ -226,6 +226,29 @@ impl Users {
         names.filter_map(|role| self.roles.get(role))
     }
 
+    /// The keyspaces that some user may use without being allowed to read all their keys. `None` stands for every
+    /// keyspace.
+    pub(crate) fn partly_hidden_keyspaces(&self) -> BTreeSet<Option<&str>> {
+        let mut found = BTreeSet::new();
+        for user in self.users.values() {
+            let roles = || user.roles.iter().filter_map(|role| self.roles.get(role));
+            let reads_all = |keyspace: Option<&str>| {
+                roles().any(|role| {
+                    role.rights.contains(&Right::Read)
+                        && role.prefix.is_empty()
+                        && role.keyspace.as_deref().is_none_or(|own| Some(own) == keyspace)
+                })
+            };
+            let used = roles()
+                .filter(|role| {
+                    role.rights.iter().any(|of| matches!(of, Right::Read | Right::Write))
+                })
+                .map(|role| role.keyspace.as_deref());
+            found.extend(used.filter(|keyspace| !reads_all(*keyspace)));
+        }
+        found
+    }
+
     /// A user.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
