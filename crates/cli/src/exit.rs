@@ -36,12 +36,12 @@ Exit codes:
   1  A negative result: a key, element or field does not exist, a condition of `cas` or `txn` or the
      bounds of `add` did not hold, `lock` or `elect` gave up waiting, `limit take` found too few
      tokens, `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
-     `admin node can-stop` found the node needed, `backup verify` or `list` found damage,
+     `admin node can-stop` found the node needed, `backup list` found damage,
      `admin settings` did not reach a node, `--partial` or `salvage` left out keys, or
      `consumer list` found a consumer without progress. For `backup create`, `backup verify`,
      `restore` and `import`, it also means that the data is usable, but incomplete.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause
-     before you retry.
+     before you retry. `backup verify` and `restore` also exit with 2 if a backup is damaged.
   3  Temporarily unavailable: no node or quorum replied in time, or a node is overloaded. A write
      was not applied and never will be, so it is safe to retry.
   4  The outcome of a write is unknown: it may have been applied, or may still be. Check the result

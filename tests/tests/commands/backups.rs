@@ -297,7 +297,8 @@ async fn a_restore_names_a_damaged_file_and_continues_after_its_repair() -> Resu
             [(whole[1..].to_vec(), false), (whole.iter().map(|byte| !byte).collect(), true)]
         {
             std::fs::write(&path, content)?;
-            ensure!(cli.exits(1, "backup verify place").await?.0.contains(&*name));
+            let (damaged, note) = cli.exits(2, "backup verify place").await?;
+            ensure!(damaged.contains(&*name) && note.contains("is damaged"), "{damaged}{note}");
             let (_, error) =
                 cli.exits(2, "restore place -k default --as copy --output json").await?;
             ensure!(error.contains("BACKUP_DAMAGED") && error.contains(&*name), "{error}");

@@ -19,7 +19,7 @@ chains: a full backup, and the changes that later runs add to it. `latitude rest
 A save is incomplete if --keyspace names an unknown keyspace, a node does not confirm its causal and eventual writes, \
 a transaction is omitted, or a restore into the cluster is unfinished. It saves the rest and stores the reason, which \
 `list` and `restore` print. `create` then exits with 1, and so does `verify` until a later save is complete. `follow` \
-continues.
+continues. If a file is damaged, `verify` exits with 2.
 
 A bucket gets its settings from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT. An endpoint \
 without TLS also needs AWS_ALLOW_HTTP=true.

@@ -25,6 +25,16 @@ async fn a_mistyped_keyspace_fails_a_backup_that_stays_usable() -> Result<()> {
             let (_, notes) = cli.exits(code, line).await?;
             ensure!(notes.contains("incomplete: --keyspace named \"ordres\""), "{line}: {notes}");
         }
+        let (intact, notes) = cli.exits(1, "backup verify place").await?;
+        ensure!(intact.contains("intact") && notes.contains("usable, but"), "{intact}{notes}");
+        // Damage outweighs a gap.
+        let path = super::files(&cli.dir.join("place/data"))?.remove(0);
+        let whole = std::fs::read(&path)?;
+        std::fs::write(&path, &whole[1..])?;
+        let (_, notes) = cli.exits(2, "backup verify place").await?;
+        ensure!(notes.contains("is damaged") && !notes.contains("usable"), "{notes}");
+        cli.exits(2, "backup verify place --output json").await?;
+        std::fs::write(&path, whole)?;
         ensure!(cli.ok("export -k copy").await? == "k\tv\n");
         ensure!(cli.json("admin status --wait 50s").await?["backups"][0]["moment"].is_string());
 

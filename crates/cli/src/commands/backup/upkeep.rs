@@ -137,11 +137,16 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
             output
                 .line(&format!("all files are intact: {records}; the newest moment is {newest}"))?;
             note_gaps(gaps, output)?;
+            if !gaps.is_empty() {
+                output.note(
+                    "the backup is usable, but its newest moment is incomplete: remove the cause, and save again",
+                )?;
+            }
         }
         (Format::Text, None) => {
             damaged.iter().try_for_each(|damage| output.line(&printable(&damage.to_string())))?;
             output.note(
-                "replace these files from a copy, or begin a new chain with `backup create --full`",
+                "the backup is damaged: replace these files from a copy, or begin a new chain with `backup create --full`",
             )?;
         }
         (Format::Json, _) => {
@@ -151,7 +156,12 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
             output.json(&json!({ "records": records, "newest": newest, "damaged": damaged, "incomplete": gaps }))?;
         }
     }
-    Ok(if newest.is_some() && gaps.is_empty() { Exit::Success } else { Exit::No })
+    // A job accepts the code 1 of an incomplete backup, so damage has that of `BACKUP_DAMAGED`.
+    Ok(match (damaged.is_empty(), gaps.is_empty()) {
+        (false, _) => Exit::Refused,
+        (true, false) => Exit::No,
+        (true, true) => Exit::Success,
+    })
 }
 
 pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
