@@ -13,13 +13,11 @@
 //!    that must not prolong the locks of the cluster.
 //! 3. **Learn.** It adds the notes of its peers, which have seen the jumps that it has missed.
 //! 4. **Resume.** It stores its notes, with an [`Anchor`]. After a restart, the host's uptime shows a jump that happened
-//!    while the process was down.
+//!    while the process was down. If the host has rebooted, and no peer is running, the whole downtime counts as one.
 //! 5. **Count.** A lock holds until its expiry, plus the time that was skipped since its last renewal.
 //!
 //! The notes of several nodes overlap only roughly, so their union can be too long. That delays the next holder, and is
 //! safe.
-//!
-//! HAZARD: no node sees a jump if the hosts of all nodes reboot during it.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -24,7 +24,6 @@ mod prompt_commits;
 pub(crate) mod proposer;
 pub(crate) mod quarantine;
 pub(crate) mod quiescence;
-pub(crate) mod renewal_times;
 mod scrub;
 pub(crate) mod single_flight;
 pub(crate) mod sizes;

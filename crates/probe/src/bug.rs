@@ -58,6 +58,10 @@ bugs! {
     PeerNotMerged = "peer-not-merged",
     /// The clock's upper bound is raised without being persisted.
     BoundNotPersisted = "bound-not-persisted",
+    /// A node that cannot measure its downtime assumes that the clock has not jumped.
+    DowntimeTrusted = "downtime-trusted",
+    /// The holder's renewal of a lock drops the time that a jump of the clock has skipped.
+    RenewalHidesJump = "renewal-hides-jump",
     /// Installing a snapshot deletes the old data first, without recording the pending installation.
     SnapshotWipesFirst = "snapshot-wipes-first",
     /// A replica serves a sequential read without checking the session timestamp.

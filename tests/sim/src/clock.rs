@@ -56,6 +56,8 @@ pub(crate) struct NodeClock {
     stopped_at_us: Arc<AtomicU64>,
     /// The sum of the stops that have ended.
     stopped_for_us: Arc<AtomicU64>,
+    /// How often the host has rebooted.
+    reboots: Arc<AtomicU64>,
 }
 
 const RUNNING: u64 = u64::MAX;
@@ -66,7 +68,13 @@ impl NodeClock {
             sim,
             stopped_at_us: Arc::new(AtomicU64::new(RUNNING)),
             stopped_for_us: Arc::default(),
+            reboots: Arc::default(),
         }
+    }
+
+    /// Makes the uptime incomparable with all earlier ones.
+    pub(crate) fn reboot(&self) {
+        self.reboots.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Stops both clocks.
@@ -105,7 +113,10 @@ impl PhysicalClock for NodeClock {
 
     /// A simulated host keeps counting while its node is down.
     fn uptime(&self) -> Option<Uptime> {
-        Some(Uptime { boot: 1, us: self.elapsed_us() })
+        Some(Uptime {
+            boot: 1 + u128::from(self.reboots.load(Ordering::Relaxed)),
+            us: self.elapsed_us(),
+        })
     }
 }
 

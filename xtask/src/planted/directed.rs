@@ -29,6 +29,8 @@ pub(super) const ALL: &[Directed] = &[
     bug("guard-from-reply", "sim", "v9_"),
     bug("reset-ignored", "sim", "v12_"),
     bug("expiry-not-a-change", "sim", "v13_"),
+    bug("downtime-trusted", "sim", "a_lock_outlasts_a_jump_while_all_hosts_reboot_"),
+    bug("renewal-hides-jump", "sim", "a_renewal_with_a_shorter_ttl_after_a_jump_"),
     bug("mark-past-split", "sim", "v16_"),
     bug("buffer-kept-over-snapshot", "sim", "v17_"),
     bug("mark-ignored", "sim", "v18_"),

@@ -23,6 +23,7 @@ use latitude_clock::{
     time_without_jump,
 };
 use latitude_directory::NodeRecord;
+use latitude_probe::InjectedBug;
 use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
 use latitude_types::Timestamp;
 use tokio::time::{Instant, sleep, timeout};
@@ -96,8 +97,7 @@ pub(crate) async fn settle(cluster: &Cluster) {
         // that.
         let settles = clock.settles_in();
         if settles <= AHEAD_MAX {
-            let has_evidence = resume_jumps(&cluster.host, &witnesses, size);
-            cluster.host.clock.set_may_lack_jumps(!has_evidence && reported.is_empty() && size > 1);
+            resume_jumps(cluster, &witnesses, size);
             let why = "the node is starting: it is waiting for the wall clock to reach its last timestamp".to_string();
             wait(cluster, why, settles).await;
             return;
@@ -110,23 +110,29 @@ pub(crate) async fn settle(cluster: &Cluster) {
     }
 }
 
-/// Loads the stored jumps, and adds those of the node's downtime. Returns whether the host's uptime or a peer could
-/// show them.
-fn resume_jumps(host: &Host, witnesses: &[(PeerClocks, Jumps)], size: usize) -> bool {
+/// Loads the stored jumps, and adds those of the node's downtime.
+fn resume_jumps(cluster: &Cluster, witnesses: &[(PeerClocks, Jumps)], size: usize) {
+    let host = &cluster.host;
     let clock = host.clock.hybrid();
-    let (anchor, mut jumps) = stored_jumps::read(&*host.engine);
+    let stored = stored_jumps::read(&*host.engine);
+    // Any other store has no lock with a time of renewal.
+    let may_have_locks = stored.is_some() && cluster.identity.lock().membership.is_some();
+    let (anchor, mut jumps) = stored.unwrap_or_default();
     // Read first, so that a pause of the process does not look like a jump.
     let now_us = clock.physical_us();
     let anchored_us = anchor.and_then(|anchor| anchor.physical_us_at(clock.uptime()?));
     let time_us = |peer: &PeerClocks| clock.wall_us().saturating_add_signed(peer.time_ahead_us);
     let peers_us: Vec<_> = witnesses.iter().map(|(peer, _)| time_us(peer)).collect();
+    // Without an uptime or a witness, the whole downtime counts as a jump. It began at most a reserve below the bound.
+    let stopped_us =
+        (clock.bound().unix_ms() * 1000).saturating_sub(BOUND_RESERVE.as_micros() as u64);
     let steady_us = time_without_jump(anchored_us, &peers_us, size);
-    if let Some(steady_us) = steady_us {
+    let counts_downtime = may_have_locks && !InjectedBug::DowntimeTrusted.is_on();
+    if let Some(steady_us) = steady_us.or(counts_downtime.then_some(stopped_us)) {
         jumps.note(timestamp(steady_us), timestamp(now_us), clock.max_offset() / 2);
     }
     clock.start_jumps(jumps);
     witnesses.iter().for_each(|(_, jumps)| learn_jumps(host, jumps, now_us));
-    steady_us.is_some()
 }
 
 /// `now_us` is the time that this node has, or is about to adopt.
@@ -206,7 +212,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 jumped = Some((jump, Instant::now()));
             }
         }
-        if jump.is_none() && !is_unsynced && !cluster.host.clock.may_lack_jumps() {
+        if jump.is_none() && !is_unsynced {
             continue;
         }
         let directory = cluster.catalog.current();
@@ -220,9 +226,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let majority_ahead_us = majority_time(&reported, None, size);
         let now_us = time_us(majority_ahead_us.unwrap_or(0).max(0)).max(clock.physical_us());
         witnesses.iter().for_each(|(_, jumps)| learn_jumps(&cluster.host, jumps, now_us));
-        if !reported.is_empty() || others.is_empty() {
-            cluster.host.clock.set_may_lack_jumps(false);
-        }
         let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
         if check_wall_clock(&reported, size, limit) != WallVerdict::Right
             || others.is_empty() && !lasts

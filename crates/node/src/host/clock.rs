@@ -37,8 +37,6 @@ struct Inner {
     raising: Mutex<()>,
     /// Whether this incarnation may issue timestamps. Until then, the bound stays at its stored value.
     settled: AtomicBool,
-    /// Whether the node has started without any evidence of the jumps during its downtime.
-    may_lack_jumps: AtomicBool,
 }
 
 /// The stored bound, or zero for a new store.
@@ -71,10 +69,7 @@ pub(crate) async fn with_deadline<T>(
 impl Clock {
     pub(crate) fn new(hybrid: HybridClock, engine: Arc<dyn Engine>, committer: Committer) -> Self {
         let (raising, settled) = (Mutex::new(()), AtomicBool::new(false));
-        let may_lack_jumps = AtomicBool::new(false);
-        Self {
-            inner: Arc::new(Inner { hybrid, engine, committer, raising, settled, may_lack_jumps }),
-        }
+        Self { inner: Arc::new(Inner { hybrid, engine, committer, raising, settled }) }
     }
 
     /// Allows the clock to issue timestamps. Returns `false` if the store failed.
@@ -89,15 +84,6 @@ impl Clock {
     /// Whether the clock may issue timestamps.
     pub(crate) fn is_settled(&self) -> bool {
         self.inner.settled.load(Ordering::Acquire)
-    }
-
-    /// Whether the node must still read the jumps of a peer.
-    pub(crate) fn may_lack_jumps(&self) -> bool {
-        self.inner.may_lack_jumps.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_may_lack_jumps(&self, may_lack: bool) {
-        self.inner.may_lack_jumps.store(may_lack, Ordering::Relaxed);
     }
 
     /// The underlying clock, for callers that must not wait.

@@ -1,13 +1,13 @@
 //! Pins the stored forms of expiry and transactions, and the positions that clients keep.
 
 use latitude_range::{
-    Body, Condition, Edit, Expire, Extension, LIVES_RULES, Op, Position, Precondition, Since,
-    Touched, Transaction, TransactionWrite, ValueType, WriteResult,
+    Body, Condition, Edit, Expire, Extension, LIVES_RULES, LockOp, Op, Position, Precondition,
+    Since, Touched, Transaction, TransactionWrite, ValueRow, ValueType, WriteResult,
 };
 use latitude_storage::key::{base, node};
 use latitude_types::{ClusterId, ClusterIdentity, KeySpan, OperationKind, WriteTime};
 
-use super::{KEYSPACE, Log, entry, id, key, put, sweep, time, ttl};
+use super::{KEYSPACE, Log, entry, id, key, operation, put, sweep, time, ttl};
 
 fn hex_of(value: &impl serde::Serialize) -> String {
     hex::encode(postcard::to_stdvec(value).unwrap())
@@ -75,6 +75,23 @@ fn the_layout_of_a_claim_never_changes() {
 fn the_layouts_of_a_sum_limit_and_of_its_result_never_change() {
     assert_eq!(hex_of(&Extension::sum_limit()), "1900");
     assert_eq!(hex_of(&WriteResult::Overflow { write: 3 }), "0703");
+}
+
+#[test]
+fn the_layouts_of_a_timed_lock_and_of_its_row_never_change() {
+    assert_eq!(hex_of(&Extension::timed_lock()), "1a00");
+    let mut take = operation(7, "k", Op::Lock(LockOp::Take { value: "v".into() }), Some(2));
+    take.extensions.push(Extension::timed_lock());
+    let mut log = Log::new(ValueType::Register);
+    log.operate(7, vec![take]);
+    let stored = concat!(
+        "018080800e01008080800e010100010176",
+        "02110800000000024000001b080000000001c00000",
+        "0000000000"
+    );
+    assert_eq!(hex::encode(log.row("k").unwrap().encode()), stored);
+    let row = ValueRow::decode(&hex::decode(stored).unwrap()).unwrap();
+    assert_eq!((row.renewed(), row.expires()), (Some(time(7)), Some(time(9))));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Taking, renewing and releasing the lock `k`.
 
-use latitude_range::{LockOp, Op, Refusal, ValueType, WriteResult};
+use latitude_range::{Extension, LockOp, Op, Refusal, ValueType, WriteResult};
 
 use super::{Log, operation, time};
 
@@ -61,4 +61,23 @@ fn a_former_holder_cannot_renew_or_release_the_lock() {
     assert_eq!(lock(&mut log, 201, renew(100)), (false, Some(200)));
     assert_eq!(lock(&mut log, 202, release(100)), (false, Some(200)));
     assert_eq!(log.row("k").unwrap().expires(), Some(time(300)));
+}
+
+#[test]
+fn a_timed_lock_has_the_time_of_its_last_renewal_until_it_is_overwritten() {
+    let timed = |log: &mut Log, at: u64, op: Op| {
+        let mut operation = operation(at, "k", op, TTL);
+        operation.extensions.push(Extension::timed_lock());
+        log.operate(at, vec![operation]);
+        log.row("k").unwrap().renewed()
+    };
+    let mut log = Log::new(ValueType::Register);
+    lock(&mut log, 100, take());
+    assert_eq!(log.row("k").unwrap().renewed(), None, "an earlier entry keeps its effect");
+    assert_eq!(timed(&mut log, 110, renew(100)), Some(time(110)));
+    lock(&mut log, 120, renew(100));
+    assert_eq!(timed(&mut log, 130, take()), Some(time(120)), "a failed attempt is no renewal");
+    assert_eq!(timed(&mut log, 300, take()), Some(time(300)));
+    log.write(310, "k", super::put("v"), TTL);
+    assert_eq!(log.row("k").unwrap().renewed(), None);
 }

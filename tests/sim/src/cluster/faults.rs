@@ -113,6 +113,12 @@ impl Cluster {
         self.nodes.get_mut(&node).expect("the node exists").up = true;
     }
 
+    /// Reboots the host of a node that is down, so that the node cannot measure its downtime.
+    pub fn reboot_host(&mut self, node: u32) {
+        self.fault("reboot_host", json!({ "node": node }));
+        self.sim_node(node).ports_clock.reboot();
+    }
+
     /// Sets a node's read mode, from its next start on.
     pub fn set_read_mode(&mut self, node: u32, read_mode: ReadMode) {
         *self.sim_node(node).read_mode.lock().expect(NO_PANIC) = read_mode;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use latitude_client::{Commit, Level, Transaction, wire};
-use latitude_sim::Cluster;
 use latitude_sim::cluster::Crash;
+use latitude_sim::{Cluster, Layout};
 use tokio::time::{Instant, sleep};
 
 use super::script::{SECOND, Script, layout, play_on, split_at};
@@ -21,7 +21,11 @@ const MINUTE_MS: i64 = 60_000;
 const BEHIND_MS: i64 = 120 * MINUTE_MS;
 
 fn play(seed: u64, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
-    let mut cluster = Cluster::new(layout(seed, 3));
+    play_with(layout(seed, 3), script);
+}
+
+fn play_with(layout: Layout, script: impl AsyncFnOnce(&Script) -> Result<()> + 'static) {
+    let mut cluster = Cluster::new(layout);
     ALL.iter().for_each(|node| cluster.skew(*node, -BEHIND_MS));
     play_on(cluster, wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) }, script);
 }
@@ -58,7 +62,11 @@ impl Script {
 
     async fn renew(&self, lock: &mut Lock) -> Result<()> {
         lock.sent = Instant::now();
-        let ttl_ms = TTL.as_millis() as u64;
+        self.renew_for(lock, TTL).await
+    }
+
+    async fn renew_for(&self, lock: &Lock, ttl: Duration) -> Result<()> {
+        let ttl_ms = ttl.as_millis() as u64;
         let renew = wire::RenewLock { key: KEY.into(), fence: lock.fence, ttl_ms };
         let result = self.lock_request(wire::command::Operation::RenewLock(renew)).await?;
         ensure!(result.applied, "the holder has lost its lock");
@@ -92,6 +100,11 @@ impl Script {
         let nodes = nodes.to_vec();
         self.on(move |cluster| nodes.iter().for_each(|node| cluster.crash(*node, Crash::Killed)))
             .await;
+    }
+
+    async fn reboot_hosts(&self, nodes: &[u32]) {
+        let nodes = nodes.to_vec();
+        self.on(move |cluster| nodes.iter().for_each(|node| cluster.reboot_host(*node))).await;
     }
 
     async fn restart_nodes(&self, nodes: &[u32]) {
@@ -146,17 +159,98 @@ fn a_leader_that_only_catches_up_learns_the_jump_from_its_peers() {
     });
 }
 
-/// The next leader cannot tell that the renewal followed the jump, so it counts the jump once more.
 #[test]
-fn a_leader_change_after_the_leaders_renewal_delays_the_next_holder_by_at_most_the_jump() {
-    play(13, async |script| {
+fn a_jump_counts_once_although_a_leader_change_a_split_or_a_restart_follows_the_leaders_renewal() {
+    for event in 0..3 {
+        lock_lasts_through(13, async move |script, _| {
+            let [_, follower, _] = script.nodes_of(KEY).await?;
+            script.set_clocks(ALL, MINUTE_MS).await;
+            sleep(3 * SECOND).await;
+            ensure!(script.take().await?.is_none());
+            match event {
+                0 => script.lead(KEY, follower).await?,
+                1 => script.split("a").await?,
+                _ => {
+                    script.crash_nodes(ALL).await;
+                    script.restart_nodes(ALL).await;
+                }
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_renewal_with_a_shorter_ttl_after_a_jump_takes_back_no_time() {
+    for ahead_ms in [10_000, MINUTE_MS] {
+        lock_lasts_through(14, async move |script, lock| {
+            script.set_clocks(ALL, ahead_ms).await;
+            sleep(SECOND).await;
+            script.renew_for(lock, 3 * SECOND).await
+        });
+    }
+}
+
+/// No node can tell the jump from a long outage, so the lock keeps the time that it had when the nodes stopped.
+#[test]
+fn a_lock_outlasts_a_jump_while_all_hosts_reboot_and_other_keys_expire() {
+    play(15, async |script| {
         let lock = script.take().await?.unwrap();
-        let [_, follower, _] = script.nodes_of(KEY).await?;
-        script.set_clocks(ALL, MINUTE_MS).await;
+        script.strict().with_ttl(TTL).put("plain", "v").await?;
+        sleep(10 * SECOND).await;
+        script.crash_nodes(ALL).await;
+        script.reboot_hosts(ALL).await;
+        script.set_clocks(ALL, 60 * MINUTE_MS).await;
+        script.restart_nodes(ALL).await;
+        ensure!(script.take().await?.is_none(), "two clients hold the lock");
+        ensure!(script.strict().get("plain").await?.value.is_none());
+        // The nodes know the time of their stop only within the reserve of their clocks.
+        script.take_after(&lock, LATE_MAX + 3 * SECOND).await
+    });
+}
+
+#[test]
+fn the_reboot_of_one_host_prolongs_no_lock() {
+    lock_lasts_through(16, async |script, _| {
+        let [_, absent, _] = script.nodes_of(KEY).await?;
+        script.crash_nodes(&[absent]).await;
+        script.reboot_hosts(&[absent]).await;
+        sleep(10 * SECOND).await;
+        script.restart_nodes(&[absent]).await;
+        sleep(5 * SECOND).await;
+        script.lead(KEY, absent).await
+    });
+}
+
+/// The first node to return has no witness, and the later ones have only that node.
+#[test]
+fn a_lock_outlasts_a_jump_if_rebooted_hosts_return_one_by_one_under_any_leader() {
+    for leader in ALL {
+        play(17, async move |script| {
+            let lock = script.take().await?.unwrap();
+            script.crash_nodes(ALL).await;
+            script.reboot_hosts(ALL).await;
+            script.set_clocks(ALL, MINUTE_MS).await;
+            for node in ALL {
+                script.restart_nodes(&[*node]).await;
+                sleep(4 * SECOND).await;
+            }
+            script.lead(KEY, *leader).await?;
+            // The first node waits 3 s for its peers, and that counts as downtime too.
+            script.take_after(&lock, LATE_MAX + 6 * SECOND).await
+        });
+    }
+}
+
+#[test]
+fn a_lock_from_before_the_upgrade_outlasts_a_jump_once_it_is_renewed() {
+    play_with(Layout { founding_level: Some(9), ..layout(18, 3) }, async |script| {
+        let mut lock = script.take().await?.unwrap();
+        script.host.client.admin().finish_upgrade().await?;
         sleep(3 * SECOND).await;
-        ensure!(script.take().await?.is_none());
-        script.lead(KEY, follower).await?;
-        script.take_after(&lock, 60 * SECOND + 2 * LATE_MAX).await
+        script.renew(&mut lock).await?;
+        script.set_clocks(ALL, MINUTE_MS).await;
+        script.take_after(&lock, LATE_MAX).await
     });
 }
 
@@ -259,10 +353,8 @@ fn a_holder_renews_after_a_jump_and_its_lock_then_ends_on_time() {
     for changes_leader in [false, true] {
         lock_lasts_through(9, async move |script, lock| {
             script.set_clocks(ALL, 5 * MINUTE_MS).await;
-            for _ in 0..if changes_leader { 8 } else { 1 } {
-                sleep(TTL / 3).await;
-                script.renew(lock).await?;
-            }
+            sleep(TTL / 3).await;
+            script.renew(lock).await?;
             let [_, follower, _] = script.nodes_of(KEY).await?;
             if changes_leader { script.lead(KEY, follower).await } else { Ok(()) }
         });

@@ -12,10 +12,11 @@ pub(super) fn put(clock: &HybridClock, batch: &mut Batch) {
     batch.put(Column::Node, key::node::clock_jumps(), encode(anchor, &jumps));
 }
 
-/// A store of an earlier release has no row. An unreadable row counts as none, because the peers have the jumps too.
-pub(crate) fn read(engine: &dyn Engine) -> (Option<Anchor>, Jumps) {
-    let row = engine.get(Column::Node, &key::node::clock_jumps()).ok().flatten();
-    row.and_then(|row| decode(&row)).unwrap_or_default()
+/// `None` for a new store, and for one of an earlier release. An unreadable row counts as one without an anchor or
+/// jumps, because the peers have the jumps too.
+pub(crate) fn read(engine: &dyn Engine) -> Option<(Option<Anchor>, Jumps)> {
+    let row = engine.get(Column::Node, &key::node::clock_jumps()).transpose()?;
+    Some(row.ok().and_then(|row| decode(&row)).unwrap_or_default())
 }
 
 fn encode(anchor: Option<Anchor>, jumps: &Jumps) -> Vec<u8> {

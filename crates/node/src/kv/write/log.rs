@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use latitude_directory::RELEASE_0_7_LEVEL;
 use latitude_probe::InjectedBug;
 use latitude_range::{Extension, Op, Operation as LogOperation, Reader, Refusal};
 use latitude_rpc::pb::v1;
@@ -224,6 +225,7 @@ impl Serving<'_> {
     fn log_extensions(&self) -> Vec<Extension> {
         let mut extensions = self.request.operation.extensions();
         extensions.extend(self.sum_limit());
+        extensions.extend(self.timed_lock());
         if self.handle.id() != RangeId::META {
             extensions.extend(self.request.fingerprint.map(Extension::fingerprint));
         }
@@ -231,6 +233,13 @@ impl Serving<'_> {
             extensions.push(Extension::claim(tag));
         }
         extensions
+    }
+
+    /// The extension that protects a lock from jumps of the clock. A node of release 0.6 can apply no entry with it.
+    fn timed_lock(&self) -> Option<Extension> {
+        let is_lock = self.request.operation.writes().any(|(_, op, _)| matches!(op, Op::Lock(_)));
+        (is_lock && self.kv.cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL)
+            .then(Extension::timed_lock)
     }
 
     /// The time for which a client holds the lock that it takes or renews. Its TTL counts on the clock of this

@@ -1,31 +1,32 @@
 //! Keeps an entry from ending a lock that is due only because the clock has jumped ([`Jumps`]).
 //!
-//! Apply ends a lock once an entry's timestamp has passed its expiry. So the leader first renews such a lock in the
-//! holder's place, for the real time that it has left. Grants, conditions, strict reads and the sweep then find an
-//! ordinary lock that is not due.
+//! Apply ends a lock once an entry's timestamp has passed its expiry. So before an entry uses a lock that was last
+//! renewed before a jump, the leader renews it in the holder's place, for the real time that it has left. Grants,
+//! renewals, conditions, strict reads and the sweep then find an ordinary lock.
 //!
 //! ```text
-//!   timestamp ─▶ can the entry remove a due row? ─▶ has the row real time left? ─▶ renew, apply, and start again
+//!   timestamp ─▶ a lock with a jump since its renewal? ─▶ has it real time left? ─▶ renew, apply, and start again
 //! ```
 //!
-//! A row does not show whether it is a lock, so this covers every register with a TTL in a log-only keyspace.
+//! The row has the time of that renewal, so the jump counts once, also after a split, a restart or an election.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_clock::Jumps;
-use latitude_consensus::{Group, SharedState};
-use latitude_range::{Body, Extension, LockOp, Op, Operation, ValueRow, Write};
-use latitude_storage::{Batch, Column, Engine, Lane, key, offload};
+use latitude_consensus::Group;
+use latitude_directory::RangeRecord;
+use latitude_probe::InjectedBug;
+use latitude_range::{Body, Extension, LockOp, Op, Operation, ValueRow, ValueType, Write};
+use latitude_storage::{Column, Engine, Lane, key, offload};
 use latitude_types::{
     ClientId, Dependencies, Error, Key, KeyspaceId, Level, NodeId, OperationId, OperationKind,
-    OriginTimestamps, Reason, Timestamp,
+    OriginTimestamps, RangeId, Reason, Timestamp,
 };
 
 use super::OPERATIONS_MAX;
 use crate::host::Host;
-use crate::replica::renewal_times::RenewalTime;
 
 /// The pause before a client retries an entry whose locks could not be renewed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -36,11 +37,10 @@ pub(super) type Tried = BTreeSet<(Key, Timestamp)>;
 /// The check for a range that can have locks.
 pub(super) struct EarlyExpiry {
     pub(super) host: Arc<Host>,
-    pub(super) shared: SharedState,
     pub(super) keyspace: KeyspaceId,
 }
 
-/// A row that is due, but has real time left.
+/// A lock whose expiry is too early for the real time that it has left.
 struct Early {
     key: Key,
     fence: Timestamp,
@@ -63,7 +63,7 @@ impl EarlyExpiry {
         if jumps.is_empty() {
             return Ok(None);
         }
-        let keys = keys_that_may_expire(body);
+        let keys = keys_at_risk(body, &jumps, time);
         // The rows lack the entries in flight, and one from before the jump may take or renew a lock.
         let applied = group.applied_position().1.time;
         if !keys.is_empty() && !is_drained && jumps.has_any_between(applied, time) {
@@ -74,9 +74,7 @@ impl EarlyExpiry {
             let message = "the clock has jumped, and a lock cannot be renewed while a transaction writes its key: retry";
             return Err(Error::new(Reason::TooManyRequests, message).retry_after(RETRY_AFTER));
         }
-        let renewals = (!early.is_empty()).then(|| renewals(early, group.replica().node, time));
-        self.note_renewals(renewals.as_ref().unwrap_or(body), jumps, time).await;
-        Ok(renewals)
+        Ok((!early.is_empty()).then(|| renewals(early, group.replica().node, time)))
     }
 
     async fn find_early(&self, keys: BTreeSet<Key>, jumps: &Jumps, now: Timestamp) -> Vec<Early> {
@@ -86,61 +84,35 @@ impl EarlyExpiry {
         let (engine, keyspace, jumps) =
             (Arc::clone(&self.host.engine), self.keyspace, jumps.clone());
         let early = move |key: Key| {
-            let row =
-                read(&*engine, keyspace, &key).filter(|row| row.exists() && row.is_due(now))?;
+            let row = read(&*engine, keyspace, &key)?;
+            let renewed = row.renewed().filter(|renewed| jumps.has_any_between(*renewed, now))?;
             let expires = row.expires()?;
-            let noted = RenewalTime::read(&*engine, &key::node::expiry(expires, keyspace, &key));
-            let left = jumps.time_left(row.changed().max(noted.not_before), expires, now)?;
+            let left = jumps.time_left(renewed, expires, now)?;
             Some(Early { key, fence: row.version.time, expires, left })
         };
         let find = move || keys.into_iter().filter_map(early).take(OPERATIONS_MAX).collect();
         offload(&*self.host.engine, Lane::Foreground, find).await
     }
-
-    /// Notes the time of each renewal of a lock that is older than a jump, so that the jump does not count again.
-    async fn note_renewals(&self, body: &Body, jumps: Jumps, now: Timestamp) {
-        let Body::Write(write) = body else { return };
-        let new_expiry = |operation: &Operation| match operation.op {
-            Op::Lock(LockOp::Renew { fence }) if jumps.has_any_between(fence, now) => {
-                Some((operation.key.clone(), now.plus_ms(operation.ttl_ms()?)))
-            }
-            _ => None,
-        };
-        let renewed: Vec<_> = write.operations.iter().filter_map(new_expiry).collect();
-        let Some(first) = renewed.iter().map(|(_, expires)| *expires).min() else { return };
-        let (engine, keyspace) = (Arc::clone(&self.host.engine), self.keyspace);
-        let note = move || {
-            let (mut batch, time) = (Batch::new(), RenewalTime::proposed_at(now));
-            for (key, expires) in renewed {
-                if read(&*engine, keyspace, &key).and_then(|row| row.expires()) < Some(expires) {
-                    batch.put(
-                        Column::Node,
-                        key::node::expiry(expires, keyspace, &key),
-                        time.encode(),
-                    );
-                }
-            }
-            engine.write(batch)
-        };
-        match offload(&*self.host.engine, Lane::Foreground, note).await {
-            Ok(()) => self.shared.expiry_hints().written(first),
-            // The locks then only last longer.
-            Err(error) => tracing::debug!(%error, "cannot note the renewals of locks"),
-        }
-    }
 }
 
-/// The keys that apply removes if they are due.
-fn keys_that_may_expire(body: &Body) -> BTreeSet<Key> {
-    let reads_rows = |operation: &&Operation| {
-        !matches!(
-            operation.op,
-            Op::Put { .. } | Op::Delete | Op::Lock(LockOp::Renew { .. } | LockOp::Release { .. })
-        )
+/// Whether clients can take locks in a range.
+pub(super) fn can_have_locks(range: &RangeRecord) -> bool {
+    range.log_only && range.value_type == ValueType::Register && range.id != RangeId::META
+}
+
+/// The keys that apply removes if they are due, and the locks whose renewal would hide a jump.
+fn keys_at_risk(body: &Body, jumps: &Jumps, now: Timestamp) -> BTreeSet<Key> {
+    let is_at_risk = |operation: &&Operation| match operation.op {
+        Op::Put { .. } | Op::Delete | Op::Lock(LockOp::Release { .. }) => false,
+        // Its TTL may be shorter than the time that an earlier request has granted.
+        Op::Lock(LockOp::Renew { fence }) => {
+            jumps.has_any_between(fence, now) && !InjectedBug::RenewalHidesJump.is_on()
+        }
+        _ => true,
     };
     match body {
         Body::Expire(expire) => expire.keys.iter().cloned().collect(),
-        Body::Write(write) => (write.operations.iter().filter(reads_rows))
+        Body::Write(write) => (write.operations.iter().filter(is_at_risk))
             .flat_map(|operation| operation.accesses().unwrap_or_default().keys)
             .map(|(key, _)| key)
             .collect(),
