@@ -67,18 +67,17 @@ fn stuck_removals(control: &Control, cluster: &Cluster, directory: &Directory) -
     }
     let is_down = |node: &Node| matches!(node.health, Health::Unreachable | Health::Dead);
     let mut stuck = Vec::new();
-    for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
-        let why = match control.cluster.witness_of(*id) {
-            _ if control.cluster.is_outdated(*id) => format!(
-                "the old replica cannot be removed while {id} has an earlier release: restart it with this version"
-            ),
-            Some(witness) => format!(
+    for (id, node) in &cluster.nodes {
+        let why = match (control.cluster.why_refused(*id), control.cluster.witness_of(*id)) {
+            (Some(refused), _) => format!("the old replica cannot be removed while {refused}"),
+            _ if !is_down(node) => continue,
+            (None, Some(witness)) => format!(
                 "the removal of the old replica may wait for {id}, which {witness} reaches but this node does not: \
                  check the links of {id}"
             ),
-            None => format!(
-                "the old replica cannot be removed while {id} is down: restart it, or run `latitude admin node forget \
-                 {id}` if it will not return"
+            (None, None) => format!(
+                "the old replica cannot be removed while {id} is down: restart it with its store. Only if that is lost, \
+                 run `latitude admin node forget {id}`"
             ),
         };
         let waiting = directory.replicas_on(*id).filter(|(_, record)| {

@@ -29,6 +29,17 @@ impl Cluster {
         state.is_outdated && !state.has_empty_store
     }
 
+    /// The cause and the remedy, if a member looks unreachable although its store may be intact and its host runs.
+    pub(crate) fn why_refused(&self, node: NodeId) -> Option<String> {
+        if self.peers.state(node).has_empty_store {
+            return Some(format!(
+                "{node} runs with an empty store: mount its volume or correct --store, and restart it"
+            ));
+        }
+        self.is_outdated(node)
+            .then(|| format!("{node} has an earlier release: restart it with this version"))
+    }
+
     pub(crate) fn outdated_nodes(&self) -> Vec<NodeId> {
         self.other_nodes().into_iter().filter(|node| self.is_outdated(*node)).collect()
     }

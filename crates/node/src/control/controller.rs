@@ -269,7 +269,7 @@ impl ChangeState {
                 begun.extend(self.begin(range, Work::Record, write));
             }
         }
-        if let Some(waits_for) = progress::describe(&desired, &actual) {
+        if let Some(waits_for) = progress::describe(&control.cluster, &desired, &actual) {
             control.progress.lock().insert(range, waits_for);
         }
         // An initial replica that was never created needs a snapshot, like later ones.

@@ -163,10 +163,11 @@ async fn decommission(
                 output.error_line(why)?;
             }
             // The rebalancer counts a stopped node as live for some seconds more.
-            let forget = format!("`latitude admin node forget {node}`");
-            if !status.live && !blocked.iter().any(|why| why.contains(&forget)) {
+            let has_remedy = |why: &String| why.contains(&format!("removed while {node} "));
+            if !status.live && !blocked.iter().any(has_remedy) {
                 output.error_line(&format!(
-                    "{node} is down: restart it, or run {forget} if it will not return"
+                    "{node} is down: restart it with its store. Only if that is lost, run \
+                     `latitude admin node forget {node}`"
                 ))?;
             }
             return Ok(Exit::Unavailable);

@@ -3,11 +3,14 @@
 use latitude_placement::{Actual, Desired, OriginState, Replicas};
 use latitude_types::{NodeId, ReplicaId};
 
+use crate::cluster::Cluster;
+
 /// The step that the change waits for. `None` if no change is needed.
-pub(super) fn describe(desired: &Desired, actual: &Actual) -> Option<String> {
+pub(super) fn describe(cluster: &Cluster, desired: &Desired, actual: &Actual) -> Option<String> {
     let target = desired.next.as_ref().unwrap_or(&desired.current);
-    let arrives = || target.iter().find_map(|replica| arrival(desired, actual, replica));
-    let leaves = || desired.leaving.iter().find_map(|replica| leave(desired, actual, *replica));
+    let arrives = || target.iter().find_map(|replica| arrival(cluster, desired, actual, replica));
+    let leaves =
+        || desired.leaving.iter().find_map(|replica| leave(cluster, desired, actual, *replica));
     match desired.next {
         Some(_) => arrives().or_else(|| Some(voters(actual, target))),
         None => arrives().or_else(leaves),
@@ -23,7 +26,12 @@ fn is_reachable(actual: &Actual, replica: ReplicaId) -> bool {
 }
 
 /// Why a new replica does not serve yet.
-fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<String> {
+fn arrival(
+    cluster: &Cluster,
+    desired: &Desired,
+    actual: &Actual,
+    replica: ReplicaId,
+) -> Option<String> {
     let node = replica.node;
     let peer = actual.peers.get(&replica);
     let serves = desired.log_only || actual.origins.contains_key(&node);
@@ -33,7 +41,7 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
         return None;
     }
     let Some(peer) = peer.filter(|peer| peer.is_reachable) else {
-        return Some(format!("{node} is unreachable"));
+        return cluster.why_refused(node).or_else(|| Some(format!("{node} is unreachable")));
     };
     if !peer.has_data {
         Some(format!("{node} is receiving a snapshot"))
@@ -43,25 +51,37 @@ fn arrival(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<Str
         None
     } else {
         // Every member must know the new replica before it is admitted.
-        Some(unreachable(actual, node).unwrap_or_else(|| format!("{node} is being admitted")))
+        Some(
+            unreachable(cluster, actual, node)
+                .unwrap_or_else(|| format!("{node} is being admitted")),
+        )
     }
 }
 
 /// Names the unreachable members, other than the one on `except`.
-fn unreachable(actual: &Actual, except: NodeId) -> Option<String> {
+fn unreachable(cluster: &Cluster, actual: &Actual, except: NodeId) -> Option<String> {
     let members = actual.voters.iter().flatten().chain(&actual.learners);
     let is_gone = |replica| actual.peers.get(replica).is_some_and(|peer| peer.is_gone);
     let mut unreachable: Vec<_> = members
         .filter(|member| {
             member.node != except && !is_reachable(actual, **member) && !is_gone(member)
         })
-        .map(|member| member.node.to_string())
+        .map(|member| member.node)
         .collect();
     unreachable.dedup();
+    if let Some(refused) = unreachable.iter().find_map(|node| cluster.why_refused(*node)) {
+        return Some(refused);
+    }
+    let unreachable: Vec<_> = unreachable.iter().map(NodeId::to_string).collect();
     match &unreachable[..] {
         [] => None,
-        [one] => Some(format!("{one} is unreachable: wait for it, or forget it")),
-        some => Some(format!("{} are unreachable: wait for them, or forget them", some.join(", "))),
+        [one] => {
+            Some(format!("{one} is unreachable: restart it, or forget it if its store is lost"))
+        }
+        some => Some(format!(
+            "{} are unreachable: restart them, or forget those whose stores are lost",
+            some.join(", ")
+        )),
     }
 }
 
@@ -79,20 +99,27 @@ fn voters(actual: &Actual, target: &Replicas) -> String {
 }
 
 /// Why an old replica is not removed yet.
-fn leave(desired: &Desired, actual: &Actual, replica: ReplicaId) -> Option<String> {
+fn leave(
+    cluster: &Cluster,
+    desired: &Desired,
+    actual: &Actual,
+    replica: ReplicaId,
+) -> Option<String> {
     let node = replica.node;
     let stays = desired.current.iter().any(|other| other.node == node);
     let state = actual.origins.get(&node).filter(|_| !stays && !desired.log_only);
     Some(match state {
         Some(OriginState::Active | OriginState::Sealing) if !is_reachable(actual, replica) => {
-            format!("the old replica on {node} is unreachable: wait for it, or forget {node}")
+            cluster.why_refused(node).unwrap_or_else(|| {
+                format!("the old replica on {node} is unreachable: restart {node}, or forget it if its store is lost")
+            })
         }
         Some(OriginState::Active) => format!("clients are leaving the old replica on {node}"),
         Some(OriginState::Sealing) => {
             format!("the last local writes of {node} are being folded into the log")
         }
-        Some(OriginState::Sealed(_)) if unreachable(actual, node).is_some() => {
-            unreachable(actual, node)?
+        Some(OriginState::Sealed(_)) if unreachable(cluster, actual, node).is_some() => {
+            unreachable(cluster, actual, node)?
         }
         _ => format!("the old replica is being removed from {node}"),
     })
