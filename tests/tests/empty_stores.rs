@@ -125,6 +125,106 @@ async fn init_creates_no_cluster_at_the_address_of_a_member() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn init_creates_no_cluster_beside_a_member_that_is_starting() -> Result<()> {
+    let _turn = turn().await;
+    let site = Site::new("init-beside-start")?;
+    for node in site.three().await? {
+        node.stop().await?;
+    }
+    let join = site.join(3);
+    let _empty = [site.start("empty1", 0, &[&join])?, site.start("empty2", 1, &[&join])?];
+    // With a clock that is behind its last timestamp, the member remains in its start.
+    let _third = site.start("n3", 2, &[&join, "--clock-skew-ms=-600000"])?;
+    site.reports(2, "waits until the clock catches up").await?;
+    let init = site.cli(0).run("init --wait 30s", b"").await?;
+    let error = String::from_utf8(init.stderr)?;
+    ensure!(!init.status.success() && error.contains("already belongs to a cluster"), "{error}");
+    for node in 0..2 {
+        let status = site.reports(node, "looking for its cluster").await?;
+        ensure!(!status.contains("latitude init"), "{status}");
+    }
+    site.dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_stops_for_good_when_a_member_of_the_first_connects() -> Result<()> {
+    let _turn = turn().await;
+    let site = Site::new("second-called")?;
+    for node in site.three().await? {
+        node.stop().await?;
+    }
+    let stray = site.start("stray", 0, &[])?;
+    stray.serves().await?;
+    site.cli(0).ok("put seat ben").await?;
+    let second = site.start("n2", 1, &[&site.join(3)])?;
+    let printed = stray.refused().await?;
+    ensure!(printed.contains("Mount the store of n1"), "{printed}");
+
+    // The store remembers the claim while no member runs.
+    second.stop().await?;
+    site.start("stray", 0, &[])?.refused().await?;
+    site.start("stray", 0, &[&site.join(3)])?.refused().await?;
+
+    // Its data is available at another address, and it can return from there.
+    for node in [2, 0] {
+        let moved = site.start("stray", node, &[])?;
+        moved.serves().await?;
+        ensure!(site.cli(node).ok("get seat").await? == "ben\n");
+        moved.stop().await?;
+    }
+    site.dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_stops_when_its_join_list_leads_to_the_first() -> Result<()> {
+    let _turn = turn().await;
+    let site = Site::new("second-polls")?;
+    // No member can connect to n1 at the address that it advertises, so only the join list reveals them.
+    let advertise = format!("--advertise={}", site.at[0]);
+    for node in site.three().await? {
+        node.stop().await?;
+    }
+    let (store, listen) = (site.dir.path().join("stray"), Single::free_address()?);
+    let stray = Single::start(&store, listen, &[&advertise])?;
+    stray.serves().await?;
+    stray.stop().await?;
+    let stray = Single::start(&store, listen, &[&advertise, &site.join(3)])?;
+    stray.serves().await?;
+    let _second = site.start("n2", 1, &[&site.join(3)])?;
+    let printed = stray.refused().await?;
+    ensure!(printed.contains("Mount the store of n1"), "{printed}");
+    site.dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_that_waits_for_a_node_with_an_empty_store_asks_for_its_volume() -> Result<()> {
+    let _turn = turn().await;
+    let site = Site::new("empty-leaves")?;
+    let [_first, _second, third] = site.three().await?;
+    third.stop().await?;
+    let _empty = site.start("empty", 2, &[&site.join(3)])?;
+    site.reports(0, "n3 runs with an empty store").await?;
+    let asks_for_volume = |text: &str| {
+        ensure!(text.contains("mount its volume") && !text.contains("forget"), "{text}");
+        Ok(())
+    };
+    asks_for_volume(&site.cli(0).exits(3, "admin node decommission n3").await?.1)?;
+
+    // With a spare node the moves begin, and wait for the old replicas.
+    let (store, join) = (site.dir.path().join("n4"), site.join(2));
+    let _spare = Single::start(&store, Single::free_address()?, &[&FLAGS[..], &[&join]].concat())?;
+    eventually("a move waits for n3", async || {
+        asks_for_volume(&site.cli(0).ok("admin moves").await?)
+    })
+    .await?;
+    site.dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_store_waits_for_the_old_store_or_for_an_operator() -> Result<()> {
     let _turn = turn().await;
     let site = Site::new("empty-waits")?;

@@ -38,6 +38,9 @@ pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
         cluster_id: membership
             .as_ref()
             .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
+        stored_cluster_id: cluster
+            .stored_id()
+            .map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
         node: membership.map_or(0, |membership| membership.node.0),
         feature_level: latitude_directory::LEVEL,
         ..pb::IdentifyReply::default()

@@ -2,7 +2,7 @@
 
 use latitude_directory::{NodeRecord, RangeRecord};
 use latitude_storage::{Batch, Column, Engine, View, key};
-use latitude_types::{ClusterIdentity, Error, NodeId, Reason, StoreId};
+use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId, Reason, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -93,6 +93,11 @@ impl Identity {
 }
 
 impl Cluster {
+    /// The cluster of the store. Unlike [`Cluster::id`], it is known from the start of the process.
+    pub(crate) fn stored_id(&self) -> Option<ClusterId> {
+        self.identity.lock().membership.as_ref().map(|membership| membership.cluster.id)
+    }
+
     /// Replaces the identity and waits until it is durable.
     pub(crate) async fn save_identity(&self, identity: Identity) -> Result<(), Error> {
         let internal = |message: String| Error::new(Reason::Internal, message);

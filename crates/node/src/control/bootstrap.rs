@@ -48,6 +48,8 @@ pub(crate) struct Bootstrap {
     kv: Arc<AfterJoin<Kv>>,
     /// Set once it is durable in the store.
     membership: SetOnce<Membership>,
+    /// Set once the clock has settled, and `membership` has that of the store, if there is one.
+    started: SetOnce<()>,
     /// Held while this node founds a cluster.
     founding: tokio::sync::Mutex<()>,
     callers: Callers,
@@ -60,6 +62,7 @@ impl Bootstrap {
             cluster: Arc::clone(cluster),
             kv: Arc::clone(kv),
             membership: SetOnce::new(),
+            started: SetOnce::new(),
             founding: tokio::sync::Mutex::default(),
             callers: Callers::default(),
         }
@@ -71,6 +74,7 @@ impl Bootstrap {
         if let Some(stored) = self.cluster.identity.lock().membership.clone() {
             let _ = self.membership.set(stored);
         }
+        let _ = self.started.set(());
         let is_member = self.membership.initialized();
         let has_plan = self.cluster.identity.lock().plan.is_some();
         let is_alone = self.host.config.join.is_empty();
@@ -80,6 +84,9 @@ impl Bootstrap {
             false => StartupPhase::Joining,
         }));
         let (tasks, this) = (&self.host.tasks, Arc::clone(self));
+        if !is_alone {
+            tasks.spawn("watch join list", foreign::watch(Arc::clone(&self.cluster)));
+        }
         match is_member {
             _ if has_plan => tasks.spawn("resume founding", found::resume(this)),
             true => {}
@@ -93,9 +100,11 @@ impl Bootstrap {
         self.membership.wait().await
     }
 
-    /// Refuses a peer's connection while the store belongs to no cluster.
+    /// Refuses a peer's connection while the store belongs to no cluster. Stops a single node if the peer expects a
+    /// member of another cluster here.
     pub(crate) fn check_has_cluster(&self, greeting: &pb::Greeting) -> Result<(), Error> {
-        if self.cluster.identity.lock().membership.is_some() {
+        if self.cluster.stored_id().is_some() {
+            foreign::on_greeting(&self.cluster, greeting);
             return Ok(());
         }
         self.callers.record(greeting);

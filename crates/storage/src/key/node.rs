@@ -25,6 +25,7 @@ const CLOSED: u8 = 18;
 const HINTS_CHECKED: u8 = 19;
 const CLOCK_JUMPS: u8 = 20;
 const PERMISSIONS_CONFIRMED: u8 = 21;
+const ADDRESS_CLAIM: u8 = 22;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -64,6 +65,11 @@ pub fn replicas() -> Span {
 /// The directory version that last changed the node's replicas.
 pub fn directory() -> Vec<u8> {
     vec![DIRECTORY]
+}
+
+/// Another cluster's claim to the address of a single node.
+pub fn address_claim() -> Vec<u8> {
+    vec![ADDRESS_CLAIM]
 }
 
 /// The last known location of the meta range and of the other nodes.
@@ -282,6 +288,7 @@ mod tests {
             clock_jumps(),
             permissions_confirmed(),
             lease(),
+            address_claim(),
             directory(),
             cluster(),
             created_at(),

@@ -51,11 +51,8 @@ pub(crate) async fn init(
     time_limit: Duration,
 ) -> Result<v1::InitReply, Error> {
     let deadline = Instant::now() + time_limit;
-    let mut phase = bootstrap.cluster.phase.subscribe();
-    // The closure runs under the lock of `phase`, so it must not read the phase.
-    let settled = phase.wait_for(|_| bootstrap.host.clock.is_settled());
-    let _ = timeout_at(deadline, settled).await;
-    check_settled(&bootstrap.cluster)?;
+    let _ = timeout_at(deadline, bootstrap.started.wait()).await;
+    check_started(bootstrap)?;
     // `latitude init` may arrive while a single node is founding its own cluster.
     let alone = timeout_at(deadline, bootstrap.founding.lock()).await;
     let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
@@ -131,7 +128,7 @@ pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
 
 /// Becomes a founder at the request of the founding node.
 pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> Result<(), Error> {
-    check_settled(&bootstrap.cluster)?;
+    check_started(bootstrap)?;
     if StoreId(parse_id(&request.store_id, "a store id")?) != bootstrap.host.config.store {
         return Err(Error::new(
             Reason::AlreadyInitialized,
@@ -153,8 +150,8 @@ pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> 
 
 /// A node joins no cluster before its clock has settled. Until then it does not publish a stored membership
 /// either.
-fn check_settled(cluster: &Cluster) -> Result<(), Error> {
-    if cluster.host.clock.is_settled() { Ok(()) } else { Err(cluster.not_joined()) }
+fn check_started(bootstrap: &Bootstrap) -> Result<(), Error> {
+    if bootstrap.started.initialized() { Ok(()) } else { Err(bootstrap.cluster.not_joined()) }
 }
 
 fn init_reply(
@@ -190,9 +187,11 @@ async fn make_plan(bootstrap: &Bootstrap, deadline: Instant) -> Result<Founder<'
     drop(timeout_at(deadline, join_all(lookups)).await);
     for entry in entries {
         for (address, identity) in wait_for_founders(&cluster.host, entry, deadline).await? {
-            if !identity.cluster_id.is_empty() {
+            // A member that is starting reports only the first, and one of 0.6.0 only the second.
+            let ids = [&identity.stored_cluster_id, &identity.cluster_id];
+            if let Some(id) = ids.into_iter().find(|id| !id.is_empty()) {
                 // A concurrent `init` on another node may have adopted this peer, and adopts this node next.
-                if let Some(membership) = adopted(bootstrap, &identity.cluster_id, deadline).await {
+                if let Some(membership) = adopted(bootstrap, id, deadline).await {
                     return Ok(Founder::Adopter(membership));
                 }
                 let message = format!(

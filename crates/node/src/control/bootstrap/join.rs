@@ -77,8 +77,13 @@ async fn try_entry(
         let identity = seed.identify(&bootstrap.host).await;
         replied.extend(identity.is_ok().then_some(seed));
         let tried = match identity {
-            // That node also waits for `init`. It may be this node.
-            Ok(identity) if identity.cluster_id.is_empty() => Ok(()),
+            // That node is a member that still starts, or it also waits for `init`. It may be this node.
+            Ok(identity) if identity.cluster_id.is_empty() => {
+                if !identity.stored_cluster_id.is_empty() {
+                    phase.get_or_insert(StartupPhase::Joining);
+                }
+                Ok(())
+            }
             Ok(identity) => {
                 phase.get_or_insert(StartupPhase::Joining);
                 wall_clock::join(&bootstrap.host, &identity);
