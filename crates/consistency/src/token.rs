@@ -14,8 +14,12 @@
 //! - A token of another cluster, or of this one before it was restored from a backup, is refused
 //!   (pitfall B19): its times mean nothing here.
 //!
+//! The list `own` also holds the other local writes that a log request must see, under node ids that no node has
+//! ([`folds`]). A client library of any version joins those entries like the others.
+//!
 //! The checksum detects damage, not forgery. The key id leaves room for a message authentication code.
 
+mod folds;
 pub(crate) mod moment;
 
 use latitude_types::{
@@ -23,6 +27,8 @@ use latitude_types::{
     OriginTimestamps, RangeId, Reason, SESSION_RANGES_MAX, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
+
+use self::folds::Folds;
 
 const VERSION: u8 = 1;
 /// The key id of a tag that is a plain checksum. Other ids are reserved for keys of a message authentication
@@ -45,7 +51,7 @@ pub struct Token {
     clock: Timestamp,
     session_ts: CommitTimestamp,
     deps: Dependencies,
-    own: OriginTimestamps,
+    folds: Folds,
 }
 
 impl Token {
@@ -56,7 +62,7 @@ impl Token {
             clock: Timestamp::ZERO,
             session_ts: CommitTimestamp::ZERO,
             deps: Dependencies::default(),
-            own: OriginTimestamps::default(),
+            folds: Folds::default(),
         }
     }
 
@@ -78,13 +84,35 @@ impl Token {
 
     /// The session's own local writes, which must be folded before a strict or sequential operation.
     pub fn own(&self) -> &OriginTimestamps {
-        &self.own
+        &self.folds.own
+    }
+
+    /// The unfolded writes that the session has read. Like its own, they must be folded before a strict or sequential
+    /// operation.
+    pub fn read(&self) -> &OriginTimestamps {
+        &self.folds.read
+    }
+
+    /// The origin timestamp up to which a strict or sequential operation must see an origin's writes to its keys.
+    pub fn required(&self, origin: NodeId) -> Timestamp {
+        let Folds { own, read, acknowledged, .. } = &self.folds;
+        own.of(origin).max(self.before_call(read.of(origin).max(acknowledged.of(origin))))
+    }
+
+    /// Whether [`Self::required`] is above zero for any origin.
+    pub fn requires_folds(&self) -> bool {
+        self.folds.lists().iter().any(|list| list.highest() > Timestamp::ZERO)
+    }
+
+    /// Lowers a time to the beginning of the call, if [that is known](Self::set_call_began).
+    pub fn before_call(&self, time: Timestamp) -> Timestamp {
+        self.folds.call_began.map_or(time, |began| began.min(time))
     }
 
     /// Every node whose local writes the token refers to.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        let origins = self.deps.seen.by_node.iter().chain(&self.own.by_node);
-        origins.map(|(node, _)| *node)
+        let lists = self.folds.lists().into_iter().chain([&self.deps.seen]);
+        lists.flat_map(|list| &list.by_node).map(|(node, _)| *node)
     }
 
     /// Merges the clock of a node that the session has contacted.
@@ -106,7 +134,7 @@ impl Token {
 
     /// Records a local write of the session, accepted by a node at this origin timestamp.
     pub fn observe_own_write(&mut self, node: NodeId, origin_ts: Timestamp) {
-        self.own.advance(node, origin_ts);
+        self.folds.own.advance(node, origin_ts);
         self.deps.seen.advance(node, origin_ts);
         self.observe_clock(origin_ts);
     }
@@ -114,8 +142,38 @@ impl Token {
     /// Requires that a node's local writes up to this origin timestamp are folded before the next strict or
     /// sequential operation, though the session has neither made nor seen them.
     pub fn require_folded(&mut self, node: NodeId, origin_ts: Timestamp) {
-        self.own.advance(node, origin_ts);
+        self.folds.own.advance(node, origin_ts);
         self.observe_clock(origin_ts);
+    }
+
+    /// Records that a local read has shown an unfolded write. Nodes below feature level 10 reject such a token.
+    pub fn observe_unfolded(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.folds.read.advance(node, origin_ts);
+        self.observe_clock(origin_ts);
+    }
+
+    /// Like [`Self::require_folded`], until [`Self::end_request`]. Nodes below feature level 10 reject such a token.
+    pub fn require_for_request(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.folds.acknowledged.advance(node, origin_ts);
+        self.observe_clock(origin_ts);
+    }
+
+    /// Records that the request belongs to a call that had begun by this time. Of the later local writes, it needs only
+    /// the session's own. Nodes below feature level 10 reject such a token.
+    pub fn set_call_began(&mut self, time: Timestamp) {
+        self.folds.call_began = self.folds.call_began.max(Some(time));
+        self.observe_clock(time);
+    }
+
+    /// Drops the parts that hold for one request only. The token of a reply must not have them.
+    pub fn end_request(&mut self) {
+        (self.folds.acknowledged, self.folds.call_began) = Default::default();
+    }
+
+    /// The token of a session whose eventual read has shown the data that this token covers. It has no dependencies.
+    pub fn as_eventual_read(&self) -> Self {
+        let folds = Folds { read: self.folds.read.clone(), ..Folds::default() };
+        Self { clock: self.clock, session_ts: self.session_ts, folds, ..Self::new(self.cluster) }
     }
 
     /// Records that the session has read data with these dependencies.
@@ -140,13 +198,14 @@ impl Token {
     }
 
     /// Lets `remove` drop dependencies that every base meets. Such writes need no fold, so `remove` is applied to the
-    /// session's own writes too.
+    /// writes that the session has made or read too.
     pub fn forget_retired(&mut self, remove: impl Fn(&mut Dependencies)) {
         remove(&mut self.deps);
-        let mut own =
-            Dependencies { seen: std::mem::take(&mut self.own), ..Dependencies::default() };
-        remove(&mut own);
-        self.own = own.seen;
+        for list in [&mut self.folds.own, &mut self.folds.read] {
+            let mut writes = Dependencies { seen: std::mem::take(list), ..Dependencies::default() };
+            remove(&mut writes);
+            *list = writes.seen;
+        }
     }
 
     /// Drops the entries that the floor of their keyspace covers, and keeps at most [`SESSION_RANGES_MAX`].
@@ -168,7 +227,7 @@ impl Token {
         self.clock = self.clock.max(other.clock);
         self.session_ts = self.session_ts.max(other.session_ts);
         self.deps.join(&other.deps);
-        self.own.join(&other.own);
+        self.folds.join(&other.folds);
         Ok(())
     }
 
@@ -179,9 +238,11 @@ impl Token {
     /// As [`Token::join`].
     pub fn merge_reply(&mut self, sent: &Self, reply: &Self) -> Result<(), Error> {
         let Dependencies { seen, log, floors } = &mut self.deps;
-        for (known, sent, replied) in
-            [(seen, &sent.deps.seen, &reply.deps.seen), (&mut self.own, &sent.own, &reply.own)]
-        {
+        for (known, sent, replied) in [
+            (seen, &sent.deps.seen, &reply.deps.seen),
+            (&mut self.folds.own, &sent.folds.own, &reply.folds.own),
+            (&mut self.folds.read, &sent.folds.read, &reply.folds.read),
+        ] {
             known.by_node.retain(|(node, origin_ts)| {
                 *origin_ts > sent.of(*node) || *origin_ts <= replied.of(*node)
             });
@@ -207,7 +268,7 @@ impl Token {
         out.commit_ts(self.session_ts);
         out.origin_timestamps(&self.deps.seen);
         out.log(&self.deps);
-        out.origin_timestamps(&self.own);
+        self.folds.write(&mut out);
         let sum = xxh3_128(&out.bytes);
         out.bytes.push(CHECKSUM);
         out.bytes.extend_from_slice(&sum.to_le_bytes());
@@ -346,9 +407,15 @@ fn read(body: &[u8]) -> Option<Token> {
         }
     }
     deps.add_common_floor(reader.commit_ts()?);
-    let own = reader.origin_timestamps()?;
+    let folds = Folds::from_list(reader.origin_timestamps()?);
     let cluster = ClusterIdentity { id: ClusterId(*id), incarnation };
-    reader.rest.is_empty().then_some(Token { cluster, clock: reader.clock, session_ts, deps, own })
+    reader.rest.is_empty().then_some(Token {
+        cluster,
+        clock: reader.clock,
+        session_ts,
+        deps,
+        folds,
+    })
 }
 
 impl Reader<'_> {
@@ -417,6 +484,8 @@ mod tests {
         Entry(u64, u32, u64, u32),
         Dependencies(u64, u64),
         Own(u32, u64),
+        Read(u32, u64),
+        Request(u32, u64),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -427,6 +496,8 @@ mod tests {
             (1u64..30, 1u32..3, time(), 1u32..4).prop_map(|(r, e, t, n)| Step::Entry(r, e, t, n)),
             (1u64..30, time()).prop_map(|(range, time)| Step::Dependencies(range, time)),
             (1u32..5, time()).prop_map(|(node, time)| Step::Own(node, time)),
+            (1u32..5, time()).prop_map(|(node, time)| Step::Read(node, time)),
+            (0u32..5, time()).prop_map(|(node, time)| Step::Request(node, time)),
         ];
         prop::collection::vec(step, 0..40)
     }
@@ -448,9 +519,11 @@ mod tests {
                     deps.seen.advance(NodeId(1), Timestamp(*time));
                     token.observe_deps(&deps);
                 }
-                Step::Own(node, time) => {
-                    token.own.advance(NodeId(*node), Timestamp(*time));
-                    token.observe_clock(Timestamp(*time));
+                Step::Own(node, time) => token.require_folded(NodeId(*node), Timestamp(*time)),
+                Step::Read(node, time) => token.observe_unfolded(NodeId(*node), Timestamp(*time)),
+                Step::Request(0, time) => token.set_call_began(Timestamp(*time)),
+                Step::Request(node, time) => {
+                    token.require_for_request(NodeId(*node), Timestamp(*time))
                 }
             }
         }
@@ -477,7 +550,7 @@ mod tests {
         fn no_part_of_a_token_exceeds_its_clock(token in tokens()) {
             prop_assert!(token.session_ts.time <= token.clock);
             prop_assert!(token.deps.log_highest().time <= token.clock);
-            prop_assert!(token.deps.seen.highest().max(token.own.highest()) <= token.clock);
+            prop_assert!(token.deps.seen.highest().max(token.own().highest()) <= token.clock);
             prop_assert!(token.deps.log_highest() <= token.session_ts);
         }
 
@@ -537,7 +610,7 @@ mod tests {
         }
         for node in 0..8 {
             token.deps.seen.advance(NodeId(node as u32 + 1), ago(node));
-            token.own.advance(NodeId(node as u32 + 1), ago(node + 3));
+            token.folds.own.advance(NodeId(node as u32 + 1), ago(node + 3));
         }
         let base64 = token.encode().len().div_ceil(3) * 4;
         assert!(base64 <= 400, "{base64} bytes");
@@ -587,10 +660,32 @@ mod tests {
     }
 
     #[test]
+    fn other_required_writes_have_the_layout_of_own_writes() {
+        let steps = [Step::Own(3, 9), Step::Read(2, 8), Step::Request(0, 7), Step::Request(1, 6)];
+        let bytes = token(&steps).encode();
+        let list = &bytes[bytes.len() - TAG_LEN - 26..bytes.len() - TAG_LEN];
+        let hex: String = list.iter().map(|byte| format!("{byte:02x}")).collect();
+        let entries = ["030109", "82808080080108", "808080800c0107", "818080800c0106"].concat();
+        assert_eq!(hex, format!("04{entries}00"));
+    }
+
+    #[test]
+    fn the_beginning_of_a_call_limits_all_but_own_writes_for_one_request() {
+        let mut token = token(&[Step::Own(1, 9), Step::Read(2, 8), Step::Request(3, 7)]);
+        let required = |token: &Token| [1, 2, 3].map(|node| token.required(NodeId(node)).0);
+        assert_eq!(required(&token), [9, 8, 7]);
+        token.set_call_began(Timestamp(5));
+        assert_eq!(required(&token), [9, 5, 5]);
+        token.end_request();
+        assert_eq!(required(&token), [9, 8, 0]);
+    }
+
+    #[test]
     fn a_session_with_parallel_requests_forgets_retired_writes_and_floors() {
         let use_ids = |token: &mut Token, id: u32| {
             let at = CommitTimestamp { time: Timestamp(id.into()), node: NodeId(id) };
             token.observe_own_write(at.node, at.time);
+            token.observe_unfolded(at.node, at.time);
             token.deps.floors.raise(KeyspaceId(id), at);
         };
         let mut reply = Token::new(ClusterIdentity { id: ClusterId([1; 16]), incarnation: 1 });

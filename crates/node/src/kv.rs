@@ -14,18 +14,20 @@
 
 mod at_moment;
 pub(crate) mod commit;
-mod condition_folds;
 pub(crate) mod consumers;
+mod contended;
 pub(crate) mod deadlines;
+mod demand;
 mod disk;
 mod expiry;
+mod folds;
 mod get_many;
 mod holds;
 pub(crate) mod lookup;
 pub(crate) mod meta;
 pub(crate) mod meters;
 mod overflow;
-pub(crate) mod own_writes;
+mod own_writes;
 pub(crate) mod probe;
 mod query;
 pub(crate) mod quorum;
@@ -78,6 +80,8 @@ pub(crate) struct Kv {
     own_ids: Arc<Mutex<OwnIds>>,
     /// The writes in one range that wait at locks.
     lock_arrivals: Arc<Mutex<Arrivals>>,
+    /// The calls that run again after a conflict.
+    call_arrivals: Arc<Mutex<Arrivals<u64>>>,
     claims: Arc<Claims>,
     expirer: Arc<Expirer>,
     /// The consumers, as this node last read them.
@@ -106,6 +110,7 @@ impl Kv {
             transactions: Arc::default(),
             missing_cause: Arc::default(),
             lock_arrivals: Arc::default(),
+            call_arrivals: Arc::default(),
             claims: Arc::default(),
             expirer: Arc::default(),
             consumers: Arc::default(),
@@ -155,6 +160,7 @@ impl Kv {
     /// Drops the dependencies of a session that all replicas have, and limits the rest. The node then closes timestamps
     /// up to the session's floors in the background.
     fn forget_stable(&self, session: &mut Token) {
+        session.end_request();
         let replicas = self.streams.applied_by_all();
         let is_applied = |range, _, commit_ts| replicas.have(range, commit_ts);
         session.forget_stable(&self.streams.stable_among(&session.deps().seen), is_applied);

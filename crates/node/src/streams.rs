@@ -34,6 +34,7 @@ mod freshness;
 mod fuzz;
 mod holdings;
 mod locked;
+mod missing;
 mod new_origins;
 mod newcomers;
 mod overlays;
@@ -42,11 +43,13 @@ mod ranges;
 mod readmissions;
 mod receiving;
 mod recent;
+pub(crate) mod requests;
 mod retention;
 mod retired;
 mod seal;
 mod sending;
 mod sequencer;
+mod surveys;
 mod sweeper;
 #[cfg(test)]
 mod testing;
@@ -58,6 +61,7 @@ mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use latitude_consensus::{Bases, Committer, Origins};
@@ -79,6 +83,7 @@ use crate::host::metrics::local_writes::LocalWrites;
 use crate::replica::Replicas;
 pub(crate) use checkpoint::persisted_watermarks;
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, unmet_logs};
+pub(crate) use missing::{Demand, Missing};
 pub(crate) use sending::{confine, serve as serve_pull};
 pub(crate) use sequencer::{Accepted, Draft};
 pub(crate) use watched::NewDeltas;
@@ -107,6 +112,8 @@ struct Inner {
     laggards_bytes_max: usize,
     metrics: LocalWrites,
     state: Mutex<State>,
+    /// See [`Streams::may_have_deltas`].
+    may_have_deltas: AtomicBool,
     /// Signals a change of D, W, V or an overlay.
     changed: watch::Sender<()>,
     /// Wakes the writer when a delta is queued.
@@ -170,6 +177,9 @@ struct State {
     flow_control: flow_control::FlowControl,
     /// The locks of the ranges that have any.
     locks: BTreeMap<RangeId, Arc<latitude_range::Locks>>,
+    /// The ranges that fold only on request, or did so recently.
+    postponements: BTreeMap<RangeId, folding::Postponement>,
+    surveys: surveys::Surveys,
     /// The age of this node's view of each remote stream.
     freshness: freshness::Freshness,
     /// By origin and range: the origin refused a subscription, because it retains only the deltas above this
@@ -250,6 +260,8 @@ impl Streams {
             delivery: delivery::Delivery::default(),
             flow_control: flow_control::FlowControl::default(),
             locks: BTreeMap::new(),
+            postponements: BTreeMap::new(),
+            surveys: surveys::Surveys::default(),
             freshness: freshness::Freshness::new(clock.hybrid().peek()),
             refused_below: BTreeMap::new(),
             unclaimed,
@@ -272,6 +284,7 @@ impl Streams {
             node_quota: limits.node_unfolded_bytes_max,
             laggards_bytes_max: limits.laggards_bytes_max,
             metrics,
+            may_have_deltas: AtomicBool::new(!state.unclaimed.is_empty()),
             state: Mutex::new(state),
             changed: watch::Sender::new(()),
             queued: Notify::new(),

@@ -96,6 +96,18 @@ bugs! {
     TombstoneEarly = "tombstone-early",
     /// A session's own writes count as folded as soon as they are visible.
     OwnCut = "own-cut",
+    /// A local read does not record the unfolded writes that it shows.
+    ReadUnrecorded = "read-unrecorded",
+    /// A node adds its own local writes only to requests without a session.
+    NodeWritesIgnored = "node-writes-ignored",
+    /// A log write has its folds proposed first, but its entry does not require them.
+    FoldNotEnforced = "fold-not-enforced",
+    /// A strict read or a condition ignores the causes that its token lists.
+    ListedCausesIgnored = "listed-causes-ignored",
+    /// A strict read or a condition ignores the stable causes, which its token omits.
+    StableCausesIgnored = "stable-causes-ignored",
+    /// A request stops waiting for a cause when its origin is unreachable, although another replica has it.
+    RelaysIgnored = "relays-ignored",
     /// A node that has dropped part of a stream relays the rest as if it were complete.
     RelayForgets = "relay-forgets",
     /// Installing a snapshot also deletes the local writes.

@@ -154,9 +154,11 @@ marks! {
     SegmentFoldedInPart = "segment-folded-in-part",
     /// The base records the removal of a local write before the write itself is folded.
     IdSpent = "id-spent",
-    /// A strict read first folds its session's local writes.
+    /// A request lacks a cause whose origin is unreachable, and asks the other replicas for it.
+    CauseSurveyed = "cause-surveyed",
+    /// A strict read first folds local writes that it must see.
     FoldedForRead = "folded-for-read",
-    /// A log write first folds its session's local writes.
+    /// A log write first folds local writes that it must see.
     FoldedForWrite = "folded-for-write",
     /// A causal request waits for local writes that its session depends on.
     WaitsForStream = "waits-for-stream",

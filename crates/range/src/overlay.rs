@@ -29,6 +29,9 @@ const UNINDEXED_MAX: usize = 4096;
 /// The most unindexed deltas of an origin that a write searches for its key. An older write completes the index.
 const SEARCHED_MAX: usize = 256;
 
+/// The most keys of a span that a search visits one by one.
+const VISITED_KEYS_MAX: usize = 64;
+
 /// For each origin the number of deltas, and their highest origin timestamp.
 pub type Unfolded = BTreeMap<NodeId, (usize, Timestamp)>;
 
@@ -286,6 +289,27 @@ impl Overlay {
         Some(deltas.find(|delta| span.contains(delta.key.as_bytes()))?.origin_ts)
     }
 
+    /// The origin timestamp of an origin's last delta in a span, among those in (`from`, `to`].
+    pub fn last_in_span(
+        &mut self,
+        origin: NodeId,
+        span: &KeySpan,
+        (from, to): (Timestamp, Timestamp),
+    ) -> Option<Timestamp> {
+        self.of_origin(origin, from, to).next()?;
+        self.index();
+        let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
+        let keys = self.by_key.0.range::<[u8], _>((Bound::Included(span.start()), end));
+        if keys.clone().nth(VISITED_KEYS_MAX).is_some() {
+            // With so many keys, the wanted delta is usually near the back.
+            let mut deltas = self.of_origin(origin, from, to);
+            return Some(deltas.rfind(|delta| span.contains(delta.key.as_bytes()))?.origin_ts);
+        }
+        let interval = || (origin, from.next())..=(origin, to);
+        let lasts = keys.filter_map(|(_, deltas)| deltas.range(interval()).next_back());
+        lasts.map(|(_, delta)| delta.origin_ts).max()
+    }
+
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn visible(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> VisibleDeltas {
@@ -317,11 +341,10 @@ impl Overlay {
         VisibleDeltas(visible)
     }
 
-    /// Whether the overlay proves that an origin has no delta in (`from`, `to`]. It proves nothing about
-    /// deltas that it has dropped: a base that has folded only up to `from` may lack them.
-    pub fn has_none(&self, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
-        let dropped = self.dropped.get(&origin).copied().unwrap_or_default();
-        dropped <= from && self.of_origin(origin, from, to).next().is_none()
+    /// The origin timestamp up to which the deltas of an origin have left the overlay. A snapshot of the base that has
+    /// folded less may lack any of them.
+    pub fn dropped(&self, origin: NodeId) -> Timestamp {
+        self.dropped.get(&origin).copied().unwrap_or_default()
     }
 
     /// The deltas of an origin with origin timestamps in (`from`, `to`], in order.
@@ -330,7 +353,7 @@ impl Overlay {
         origin: NodeId,
         from: Timestamp,
         to: Timestamp,
-    ) -> impl Iterator<Item = &Arc<Delta>> {
+    ) -> impl DoubleEndedIterator<Item = &Arc<Delta>> {
         let held = self.by_origin.get(&origin).filter(|_| from < to).into_iter();
         held.flat_map(move |held| held.deltas.range(held.count_up_to(from)..held.count_up_to(to)))
     }
@@ -414,6 +437,23 @@ mod tests {
             };
             assert_eq!([has(7, 9), has(7, 10), has(7, 11), has(8, 9)], [true, true, false, false]);
             assert_eq!(overlay.by_key.0.is_empty(), others == 3);
+        }
+    }
+
+    #[test]
+    fn the_last_delta_of_a_span_is_found_among_few_and_among_many_keys() {
+        for keys in [3, VISITED_KEYS_MAX as u8 + 3] {
+            let mut overlay = Overlay::default();
+            (1..=keys).for_each(|key| assert!(overlay.insert(delta(1, key.into(), key))));
+            overlay.insert(delta(1, 100, 200));
+            overlay.insert(delta(2, 101, 1));
+            let span = KeySpan::new(&[1], Some(&[200])).unwrap();
+            let mut last = |from: u8, to: u8| {
+                let interval = (Timestamp(from.into()), Timestamp(to.into()));
+                overlay.last_in_span(NodeId(1), &span, interval).map(|last| last.0 as u8)
+            };
+            let found = [last(0, 200), last(1, 2), last(2, 2), last(keys, 200)];
+            assert_eq!(found, [Some(keys), Some(2), None, None]);
         }
     }
 

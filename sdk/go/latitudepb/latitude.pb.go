@@ -285,6 +285,12 @@ type Command struct {
 	// With `no_forward`: a voter whose leader is in a distant region makes one attempt with that leader, instead of
 	// returning NOT_LEADER. See RangeLocation.relays.
 	Relay bool `protobuf:"varint,45,opt,name=relay,proto3" json:"relay,omitempty"`
+	// For a Commit or a CompareAndSet: each condition checks that the result of a strict read in the same call is still
+	// current. That read has seen the local writes that the call must see, so none is folded for the keys of the conditions.
+	ChecksReads bool `protobuf:"varint,70,opt,name=checks_reads,json=checksReads,proto3" json:"checks_reads,omitempty"`
+	// For the strict reads and the write of a call that runs again after a conflict: a random number other than 0, the
+	// same in all its runs. A read then postpones the background folds of its ranges until the write, for at most 1 s.
+	ContendedCall uint64 `protobuf:"fixed64,71,opt,name=contended_call,json=contendedCall,proto3" json:"contended_call,omitempty"`
 	// The caller's W3C trace context, for the slow log. An invalid one is ignored. In Execute and Batch, the default is
 	// the call's `traceparent` header.
 	Traceparent string `protobuf:"bytes,60,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
@@ -501,6 +507,20 @@ func (x *Command) GetRelay() bool {
 		return x.Relay
 	}
 	return false
+}
+
+func (x *Command) GetChecksReads() bool {
+	if x != nil {
+		return x.ChecksReads
+	}
+	return false
+}
+
+func (x *Command) GetContendedCall() uint64 {
+	if x != nil {
+		return x.ContendedCall
+	}
+	return 0
 }
 
 func (x *Command) GetTraceparent() string {
@@ -6411,7 +6431,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xf8\x10\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xc2\x11\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6439,7 +6459,9 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\fsession_slot\x18% \x01(\rR\vsessionSlot\x12\x1d\n" +
 	"\n" +
 	"slot_reset\x18& \x01(\bR\tslotReset\x12\x14\n" +
-	"\x05relay\x18- \x01(\bR\x05relay\x12 \n" +
+	"\x05relay\x18- \x01(\bR\x05relay\x12!\n" +
+	"\fchecks_reads\x18F \x01(\bR\vchecksReads\x12%\n" +
+	"\x0econtended_call\x18G \x01(\x06R\rcontendedCall\x12 \n" +
 	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
 	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12#\n" +
 	"\rreport_stages\x18> \x01(\bR\freportStages\x12%\n" +

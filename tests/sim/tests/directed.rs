@@ -51,6 +51,7 @@ mod rests;
 mod retirement;
 mod returns;
 mod script;
+mod seen_writes;
 mod sequential;
 mod several_keys;
 mod shared_keys;

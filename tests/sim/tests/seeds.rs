@@ -13,8 +13,8 @@ use latitude_probe::Mark;
 use latitude_sim::{ReadPath, scenario};
 use serde_json::Value;
 
-/// Marks that only one seed in a hundred hits. A directed test in `local/replies.rs` covers them.
-const RARE: [Mark; 1] = [Mark::IdRetired];
+/// Marks that few seeds hit. Tests in `local/replies.rs` and `directed/seen_writes.rs` cover them.
+const RARE: [Mark; 2] = [Mark::IdRetired, Mark::CauseSurveyed];
 
 /// These seeds run twice, and must have equal traces.
 const REPEATED: [u64; 4] = [

@@ -60,6 +60,7 @@ The output has these lines:
   log                the last Raft log entry that it depends on, per range
   seen               the last local (causal or eventual) write that it depends on, per node
   own writes         its own last local write, per node
+  read               the last local write that it has read before its fold, per node
   ..., others        a bound that covers all ranges or nodes that are not listed
 
 Examples:
@@ -122,7 +123,9 @@ fn session_text(token: &Token) -> String {
         add_line("log, keyspace", format!("{keyspace} {}", stamp(*floor)));
     }
     add_line("log, others", stamp(deps.floors.common()));
-    for (label, positions) in [("seen", &deps.seen), ("own writes", token.own())] {
+    for (label, positions) in
+        [("seen", &deps.seen), ("own writes", token.own()), ("read", token.read())]
+    {
         for (node, position) in &positions.by_node {
             add_line(label, format!("{node} {}", time(*position)));
         }
@@ -156,6 +159,7 @@ fn session_json(token: &Token) -> Json {
         "log_others": stamp_json(deps.floors.common()),
         "seen": positions_json(&deps.seen),
         "own_writes": positions_json(token.own()),
+        "read_unfolded": positions_json(token.read()),
     })
 }
 
@@ -227,7 +231,8 @@ log                r4e1 1000.0@n2 (2024-01-01T00:00:01.000Z)
 log, others        none
 seen               n3 900.0 (2024-01-01T00:00:00.900Z)
 seen, others       none
-own writes, others none"
+own writes, others none
+read, others       none"
         );
     }
 

@@ -515,6 +515,11 @@ impl Inner {
     pub(crate) fn jittered(&self, wait: Duration, max: Duration) -> Duration {
         wait.min(max).mul_f64(self.rng.lock().random_range(0.5..1.0))
     }
+
+    /// A random number other than 0.
+    pub(crate) fn random_id(&self) -> u64 {
+        self.rng.lock().random_range(1..=u64::MAX)
+    }
 }
 
 /// Adapts an error to a read-only call.

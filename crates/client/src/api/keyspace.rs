@@ -63,6 +63,10 @@ pub(crate) struct Options {
     /// `None`: the keyspace's default TTL, if it has one.
     ttl: Option<Duration>,
     pub(crate) cache: Option<Arc<Cache>>,
+    /// Whether the conditions of a write check the strict reads of the same call.
+    pub(crate) checks_reads: bool,
+    /// The id of a call that runs again after a conflict, or 0.
+    pub(crate) contended_call: u64,
     /// Set for the reads of a function that runs at one moment.
     pub(crate) moment: Option<Arc<Moment>>,
     pub(crate) is_repeatable: bool,
@@ -107,6 +111,8 @@ impl Keyspace {
             pin: None,
             ttl: None,
             cache: None,
+            checks_reads: false,
+            contended_call: 0,
             moment: None,
             is_repeatable: false,
             deleted_prefix_len: 0,
@@ -274,6 +280,27 @@ impl Keyspace {
         let mut handle = self.clone();
         handle.options.session = self.options.session.as_ref().map(Session::bind);
         handle
+    }
+
+    /// The handle for a call that reads keys, and then writes on the condition that they are unchanged.
+    pub(crate) fn for_checked_call(&self) -> Self {
+        let mut handle = self.for_call();
+        handle.options.checks_reads = true;
+        handle
+    }
+
+    /// Names the call in its later requests, so that folds of local writes do not fail it again.
+    pub(crate) fn note_conflict(&mut self) {
+        if self.options.contended_call == 0 {
+            self.options.contended_call = self.client.inner.random_id();
+        }
+    }
+
+    pub(crate) fn naming_call(mut self, names_call: bool) -> Self {
+        if !names_call {
+            self.options.contended_call = 0;
+        }
+        self
     }
 
     pub(crate) fn with_moment(mut self, moment: Option<Arc<Moment>>) -> Self {

@@ -307,14 +307,12 @@ impl Session {
         self.state.lock().records.open()
     }
 
-    /// Records a read from a cache, of data that the token covers. An eventual read only advances the clock.
+    /// Records a read from a cache, of data that the token covers. An eventual read adds no dependency.
     pub(crate) fn observe_cached(&self, token: &Token, level: Level) -> Result<()> {
         if level != Level::Eventual {
             return self.state.lock().join(token);
         }
-        let mut clock = Token::new(token.cluster);
-        clock.observe_clock(token.clock());
-        self.state.lock().join(&clock)
+        self.state.lock().join(&token.as_eventual_read())
     }
 
     /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range

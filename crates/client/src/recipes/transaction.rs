@@ -71,6 +71,8 @@ struct Buffer {
     writes: BTreeMap<Address, Write>,
     written_twice: Option<Address>,
     reads_in_flight: usize,
+    /// Whether a read was answered from `reads`. The commit must then check even the session's latest writes.
+    has_reused_read: bool,
     /// Whether the function has returned.
     is_closed: bool,
     /// Whether a part of the function was still running then.
@@ -169,8 +171,9 @@ impl Keyspace {
         let (deadline, mut conflicts) = (self.deadline(Instant::now()), 0);
         let enclosing = RUNNING.try_with(Vec::clone).unwrap_or_default();
         let mut moment: Option<Arc<Moment>> = None;
-        let handle = &self.for_call();
+        let mut call = self.for_checked_call();
         loop {
+            let handle = &call;
             let tx = Tx::new(handle, moment.clone());
             let run = trace.next_run();
             let result = tx.enclose(function(tx.clone())).instrument(run.clone()).await;
@@ -182,6 +185,7 @@ impl Keyspace {
             if only_reads && moment.as_ref().is_some_and(|moment| !moment.is_lost()) {
                 return Ok(result);
             }
+            let handle = &handle.clone().naming_call(!buffer.has_reused_read);
             let changed = match result.is_ok() {
                 true => buffer.commit(handle, &enclosing).instrument(run).await?,
                 false => buffer.validate(handle).instrument(run).await?,
@@ -199,6 +203,7 @@ impl Keyspace {
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             conflicts += 1;
+            call.note_conflict();
             // The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
             moment = (only_reads && moment.is_none())
                 .then(|| Arc::new(Moment::optional(self.recording_session())));
@@ -249,6 +254,7 @@ impl Tx {
         }
         let mut buffer = self.buffer.lock();
         buffer.check_open()?;
+        buffer.has_reused_read |= unread.len() < addresses.len();
         for (key, state) in unread.iter().zip(states) {
             let address = Address::new(keyspace, key);
             // A concurrent read may have come first.

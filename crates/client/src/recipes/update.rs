@@ -39,7 +39,7 @@ impl Keyspace {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<Bytes>) -> F,
     ) -> Result<Answer<Option<Bytes>>, E> {
-        let strict = self.for_call().with_level(Level::Strict).with_accept([]);
+        let mut strict = self.for_checked_call().with_level(Level::Strict).with_accept([]);
         let (key, deadline, mut pause) = (key.as_ref(), self.deadline(Instant::now()), PAUSE.0);
         loop {
             let old = strict.get(key).await?.value;
@@ -55,6 +55,7 @@ impl Keyspace {
                                counter, a set or a map";
                 return Err(Error::new(Reason::DeadlineExceeded, message).into());
             }
+            strict.note_conflict();
             sleep(self.client().inner.jittered(pause, PAUSE.1)).await;
             pause = PAUSE.1.min(pause * 2);
         }

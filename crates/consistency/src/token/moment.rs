@@ -17,7 +17,7 @@ const RANGES_MAX: usize = 1024;
 pub struct Moment {
     time: Timestamp,
     due_by: Timestamp,
-    /// The local writes of the session at its first read. The token's clock is never below `time`.
+    /// The local writes that the session needed at its first read. The token's clock is never below `time`.
     session: Token,
     /// In these ranges, no entry after `time` has a write that the reads must include. Sorted and distinct: each
     /// read copies, encodes and decodes the list several times, which is much slower for a tree.
@@ -32,11 +32,11 @@ pub struct Moment {
 impl Moment {
     /// The earliest moment of a session's sequential reads.
     pub fn sequential(session: &Token, last_keyspace: KeyspaceId) -> Self {
-        let (clock, own) = (session.clock, session.own.clone());
+        let (clock, folds) = (session.clock, session.folds.clone());
         Self {
             time: session.session_ts.time,
             due_by: Timestamp::ZERO,
-            session: Token { clock, own, ..Token::new(session.cluster) },
+            session: Token { clock, folds, ..Token::new(session.cluster) },
             listed: Vec::new(),
             level: Level::Sequential,
             last_keyspace,
@@ -47,6 +47,7 @@ impl Moment {
     /// The earliest moment of strict reads that begin at `now`.
     pub fn strict(session: &Token, last_keyspace: KeyspaceId, now: Timestamp) -> Self {
         let mut moment = Self::sequential(session, last_keyspace);
+        moment.session.deps.seen.clone_from(&session.deps.seen);
         moment.raise(now);
         Self { due_by: now, level: Level::Strict, ..moment }
     }
@@ -209,7 +210,7 @@ mod tests {
 
     fn listing(ranges: impl IntoIterator<Item = u64>) -> Moment {
         let mut session = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
-        session.observe_own_write(NodeId(2), Timestamp::from_ms(80));
+        session.require_folded(NodeId(2), Timestamp::from_ms(80));
         let mut moment = Moment::strict(&session, KeyspaceId(16), Timestamp::from_ms(90));
         ranges.into_iter().for_each(|range| moment.list(RangeId(range), Timestamp::from_ms(95)));
         moment

@@ -11,15 +11,20 @@ use latitude_types::{OperationId, Timestamp};
 const GENERATION_LEN: usize = 8192;
 
 /// The first arrivals of the writes that have not passed a queue.
-#[derive(Default)]
-pub(crate) struct Arrivals {
-    recent: BTreeMap<OperationId, Timestamp>,
-    older: BTreeMap<OperationId, Timestamp>,
+pub(crate) struct Arrivals<Id = OperationId> {
+    recent: BTreeMap<Id, Timestamp>,
+    older: BTreeMap<Id, Timestamp>,
 }
 
-impl Arrivals {
+impl<Id> Default for Arrivals<Id> {
+    fn default() -> Self {
+        Self { recent: BTreeMap::new(), older: BTreeMap::new() }
+    }
+}
+
+impl<Id: Copy + Ord> Arrivals<Id> {
     /// Records an attempt of a write, and returns the time of its first attempt.
-    pub(crate) fn first(&mut self, id: OperationId, now: Timestamp) -> Timestamp {
+    pub(crate) fn first(&mut self, id: Id, now: Timestamp) -> Timestamp {
         if self.recent.len() == GENERATION_LEN {
             self.older = std::mem::take(&mut self.recent);
         }
@@ -27,7 +32,7 @@ impl Arrivals {
     }
 
     /// Forgets a write that has had its turn.
-    pub(crate) fn passed(&mut self, id: &OperationId) {
+    pub(crate) fn passed(&mut self, id: &Id) {
         self.recent.remove(id);
         self.older.remove(id);
     }

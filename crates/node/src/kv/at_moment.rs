@@ -133,9 +133,8 @@ impl Read<'_> {
             return Err(Error::new(Reason::ClockUnsynced, message));
         }
         let mut required = session.clone();
-        // Like a get without a session, it sees the local writes of the node that received it.
-        if request.session.is_none() && kv.streams.may_have_own_unfolded() {
-            required.require_folded(kv.cluster.node()?, kv.streams.last_own_write());
+        if request.sees_node_writes() && kv.streams.may_have_own_unfolded() {
+            kv.require_own_writes(&mut required, kv.streams.last_own_write());
         }
         let now = with_deadline(self.give_up, kv.host.clock.now()).await?;
         Ok(Moment::strict(&required, self.last_keyspace(), now))

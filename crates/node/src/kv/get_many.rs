@@ -151,12 +151,11 @@ impl Read<'_> {
         let is_strict = self.request.plan.level == Level::Strict;
         let spans: BTreeSet<_> = keys.iter().map(KeySpan::of_key).collect();
         let (mut required, began) = (session.clone(), kv.host.clock.estimate());
-        // Like a get without a session, it sees the local writes of the node that received it.
-        for span in spans.iter().filter(|_| self.request.session.is_none()) {
+        for span in spans.iter().filter(|_| self.request.sees_node_writes()) {
             let at = RoutingKey::At(span.start());
             if let Some(last) = kv.streams.last_own_unfolded(self.keyspace.id, at, || span.clone())
             {
-                required.require_folded(kv.cluster.node()?, last);
+                kv.require_own_writes(&mut required, last);
             }
         }
         loop {

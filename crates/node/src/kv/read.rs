@@ -76,7 +76,7 @@ pub(crate) enum SessionEffect {
     InLog,
     /// Adds the rows' dependencies.
     Causal,
-    /// Advances only the session's clock.
+    /// Adds no dependency. It advances the session timestamp to the rows, which later log requests must see.
     Eventual,
 }
 
@@ -104,7 +104,11 @@ impl Serving<'_> {
             Some(session) if is_in_log => session.session_ts().max(meta.last_commit_ts),
             _ => meta.last_commit_ts,
         };
-        let session = self.session_after_read(observed, evidence.session_effect, as_of);
+        let mut session = self.session_after_read(observed, evidence.session_effect, as_of);
+        if let Some(session) = &mut session {
+            let shown = unfolded.iter().map(|(origin, (_, last))| (*origin, *last));
+            self.kv.observe_unfolded(session, shown);
+        }
         if self.wants_full_receipt() {
             self.fill_read_receipt(&mut receipt, reader, &evidence, as_of, unfolded)?;
         }
@@ -192,7 +196,10 @@ impl Serving<'_> {
                     }
                 }
                 SessionEffect::Causal => observed.add_to(session),
-                SessionEffect::Eventual => session.observe_clock(observed.clock()),
+                SessionEffect::Eventual => {
+                    session.observe_clock(observed.clock());
+                    session.observe_commit_ts(observed.stamps);
+                }
             }
         }
         session

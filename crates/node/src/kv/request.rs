@@ -118,6 +118,13 @@ pub(crate) struct WriteId {
     pub(crate) answered_below: u64,
 }
 
+/// The keys that a poll reads, and the level whose local writes it must see.
+#[derive(Clone, Debug)]
+pub(crate) struct PolledKeys {
+    pub(crate) level: Level,
+    pub(crate) spans: Vec<KeySpan>,
+}
+
 /// A command, parsed and planned.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
@@ -145,6 +152,12 @@ pub(crate) struct Request {
     pub(crate) session: Option<Token>,
     /// Whether this node created the session for a client that sent none.
     pub(crate) session_is_implicit: bool,
+    /// Whether its conditions check the results of strict reads in the same call.
+    pub(crate) checks_reads: bool,
+    /// The id of its call, if that runs again after a conflict.
+    pub(crate) contended_call: Option<u64>,
+    /// Set if the read only makes a replica wait for the session of a poll.
+    pub(crate) poll: Option<Box<PolledKeys>>,
     /// The moment that a read continues.
     pub(crate) moment: Option<Arc<Moment>>,
     /// The staleness bound that a read must prove.
@@ -323,6 +336,9 @@ impl Request {
             region: command.region,
             session,
             session_is_implicit: false,
+            checks_reads: command.checks_reads,
+            contended_call: Some(command.contended_call).filter(|call| *call != 0),
+            poll: None,
             moment,
             staleness_max: command.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
             ack_replicas: command.ack_replicas as usize,
@@ -334,6 +350,12 @@ impl Request {
 
     pub(crate) fn scan(&self) -> Option<&Scan> {
         if let Operation::Scan(scan) = &self.operation { Some(scan) } else { None }
+    }
+
+    /// The request's session. If the client has sent none, this creates one.
+    pub(crate) fn session_or_implicit(&mut self, cluster: ClusterIdentity) -> &mut Token {
+        self.session_is_implicit |= self.session.is_none();
+        self.session.get_or_insert_with(|| Token::new(cluster))
     }
 
     /// The kind of the write's id.

@@ -34,12 +34,12 @@ use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
 use crate::host::stages::Stage;
 use crate::kv::deadlines::give_up_at;
-use crate::kv::own_writes::session_of_own_writes;
+use crate::kv::own_writes::with_own_writes;
 use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
-use crate::kv::{at_moment, condition_folds, get_many, lookup, overflow, quorum};
+use crate::kv::{at_moment, get_many, lookup, overflow, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 
@@ -81,16 +81,23 @@ impl Kv {
                 admit_session(self, session, until).await?;
             }
         }
-        if let Some(folds) = condition_folds::before_write(self, request, keyspace.id, started) {
-            folds.await;
+        if request.contended_call.is_some() {
+            // Boxed, so that the futures of other requests stay small.
+            Box::pin(self.prepare_contended(command, request, keyspace)).await;
         }
         let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
         let result = route_with_fallback(self, command, request, keyspace, started)
             .instrument(span.clone())
             .await
             .and_then(|reply| overflow::check_read(&request.operation, &reply).map(|()| reply));
-        if let Err(error) = &result {
-            span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
+        match &result {
+            Ok(reply) => {
+                let read = std::iter::once_with(|| (keyspace.id, request.span()));
+                self.end_contended(request, reply, read);
+            }
+            Err(error) => {
+                span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
+            }
         }
         result
     }
@@ -183,12 +190,9 @@ async fn route(
     } else if let Operation::GetMany { keys } = &request.operation {
         return get_many::read(kv, command, request, keys, keyspace, started).await;
     }
-    let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {
-        let mut request = Box::new(request.clone());
-        (request.session, request.session_is_implicit) = (Some(session), true);
-        request
-    });
-    let request = with_session.as_deref().unwrap_or(request);
+    let extended = with_own_writes(kv, keyspace, command, request);
+    let (command, request) =
+        extended.as_ref().map_or((command, request), |both| (&both.0, &both.1));
     if !request.no_forward {
         // Boxed, so that the futures of SDK commands, which never take this path, stay small.
         return Box::pin(route_anywhere(kv, command, request, keyspace, started)).await;
@@ -280,10 +284,6 @@ async fn route_anywhere(
     started: Instant,
 ) -> Result<v1::Reply, Error> {
     let mut command = Cow::Borrowed(command);
-    if let Some(session) = request.session.as_ref().filter(|_| request.session_is_implicit) {
-        // Forwarded commands need the implicit session too.
-        command.to_mut().token = session.encode().into();
-    }
     let mut request = Cow::Borrowed(request);
     let needs_id = request.operation.is_write() && request.id.is_none();
     // This node's clock may be behind a write that another replica has. The refusal advances the clock.

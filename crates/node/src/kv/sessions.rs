@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use latitude_consistency::Token;
+use latitude_probe::InjectedBug;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, NodeId, Reason, Timestamp};
 use tokio::time::Instant;
 
 use super::deadlines::give_up_at;
@@ -39,6 +40,19 @@ impl Kv {
         self.forget_stable(&mut session);
         let result = Some(v1::reply::Result::Join(v1::JoinResult {}));
         Ok(v1::Reply { token: session.encode().into(), result, ..v1::Reply::default() })
+    }
+
+    /// Records the unfolded writes that a local read has shown, so that the session's later log requests see them too.
+    pub(super) fn observe_unfolded(
+        &self,
+        session: &mut Token,
+        shown: impl Iterator<Item = (NodeId, Timestamp)>,
+    ) {
+        for (origin, last) in shown.filter(|_| !InjectedBug::ReadUnrecorded.is_on()) {
+            if last > session.required(origin) && self.has_new_tokens() {
+                session.observe_unfolded(origin, last);
+            }
+        }
     }
 
     /// Merges two tokens that this cluster has issued. `None` if they do not belong together.

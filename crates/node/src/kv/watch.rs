@@ -356,6 +356,8 @@ impl Watch {
         if !polled.changes.is_empty() || polled.scanned > 0 {
             next.has_new_token = true;
             polled.observe(&mut self.session, self.level);
+            let shown = polled.folds.iter().flat_map(|folds| folds.shown());
+            self.kv.observe_unfolded(&mut self.session, shown);
         }
         polled.marks.iter().for_each(|(span, mark)| self.advance(span, *mark, polled));
         Ok(())

@@ -3,6 +3,7 @@
 
 mod acks;
 pub(super) mod claims;
+mod contexts;
 mod copies;
 mod first_copy;
 mod follower;

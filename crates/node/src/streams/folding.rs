@@ -9,6 +9,7 @@
 //! leader change, the new leader finds the origin in the state `Sealing` and continues.
 
 mod pace;
+mod postponements;
 mod size;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::pace::{Backlog, Pace, SPACING_MAX};
+pub(super) use self::postponements::Postponement;
 use self::size::SizeLimit;
 use super::batching::FOLDS;
 use super::thin::STREAMED_WITHIN;
@@ -423,6 +425,7 @@ impl Streams {
             self.advance_frontier();
         }
         let mut state = self.state();
+        let is_postponed = self.is_postponed_in(&state, range);
         let State { overlays, watermarks, frontier, keys, .. } = &mut *state;
         let Some((overlay, (_, span))) = overlays.get_mut(&range).zip(keys.get(&range)) else {
             return Vec::new();
@@ -431,7 +434,10 @@ impl Streams {
             true => Some(frontier.durable()),
             false => watermarks.of(range, origin),
         };
-        let up_to = |origin| limits.get(&origin).copied().unwrap_or(Timestamp(u64::MAX));
+        let allowed = |origin| if is_postponed { need.of(origin) } else { Timestamp::MAX };
+        let up_to = |origin| {
+            limits.get(&origin).map_or(allowed(origin), |limit| allowed(origin).min(*limit))
+        };
         let watermarks = |origin| Some(up_to(origin).min(watermarks(origin)?));
         let segments = cursor.next(origins, span, overlay, watermarks, need, size_limit.bytes());
         if InjectedBug::OverlayDropped.is_on() {

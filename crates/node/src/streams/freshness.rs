@@ -80,6 +80,11 @@ impl Freshness {
         }
     }
 
+    /// An upper bound on the writes that an origin had acknowledged at this instant, if it has replied since.
+    pub(super) fn frontier_since(&self, origin: NodeId, since: Instant) -> Option<Timestamp> {
+        self.answers.get(&origin).filter(|answer| answer.as_of >= since).map(|answer| answer.up_to)
+    }
+
     /// Returns whether the reply answers a nudge that was still unanswered.
     fn answered(&mut self, origin: NodeId, number: u64, up_to: Timestamp) -> bool {
         let Some(sent) = self.sent.get_mut(&origin) else { return false };

@@ -64,6 +64,17 @@ impl Unclaimed {
         self.0.get(&keyspace).map(|keys| keys.range::<[u8], _>(bounds)).into_iter().flatten()
     }
 
+    /// The origin timestamp of an origin's last delta in a span.
+    pub(super) fn last_of(
+        &self,
+        origin: NodeId,
+        keyspace: KeyspaceId,
+        span: &KeySpan,
+    ) -> Option<Timestamp> {
+        let deltas = self.in_span(keyspace, span).flat_map(|(_, deltas)| deltas);
+        deltas.filter(|delta| delta.origin == origin).map(|delta| delta.origin_ts).max()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.values().all(|keys| keys.is_empty())
     }
@@ -194,10 +205,9 @@ mod tests {
     use latitude_rpc::pb::peer as pb;
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::OriginTimestamps;
 
     use super::super::serve_pull;
-    use super::super::testing::{HERE, keyspace, origins, row, streams};
+    use super::super::testing::{HERE, WritesUpTo, keyspace, origins, row, streams};
     use super::*;
 
     const PARENT: RangeId = RangeId(3);
@@ -282,8 +292,8 @@ mod tests {
             assert_eq!((stretch.deltas.len(), stretch.refused.len()), (sent, 0), "{subscription}");
         }
         // A sequential read took its snapshot before the split, and checks the overlay after it.
-        let own = OriginTimestamps { floor: Timestamp(10), ..OriginTimestamps::default() };
-        assert_eq!(streams.own_unfolded(PARENT, &whole.span, &whole, &own), Some(HERE));
+        let missing = streams.missing(PARENT, &whole.span, &whole, &WritesUpTo(Timestamp(10)));
+        assert_eq!(missing.unwrap().folds.of(HERE), Timestamp(10));
         streams.give_up_all_but(|_, _| false);
         assert!(streams.stable(HERE) > Timestamp::ZERO);
     }

@@ -158,6 +158,7 @@ impl Streams {
         state.overlays.close(range);
         state.flow_control.forget(range);
         state.locks.remove(&range);
+        state.surveys.forget(range);
         state.passive.remove(&range);
         state.unready.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
@@ -193,6 +194,7 @@ impl Streams {
             true => self.join_streams(&mut state, range, origins),
             false => self.fold(&mut state, range, origins),
         }
+        self.publish_has_deltas(&state);
     }
 
     fn fold(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {

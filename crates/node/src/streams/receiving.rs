@@ -429,6 +429,7 @@ impl Streams {
         }
         let (latest, up_to) = (Timestamp(stretch.used_admission), Timestamp(stretch.used_up_to));
         state.on_used_admissions(origin, UsedAdmissions { latest, up_to });
+        self.publish_has_deltas(&state);
         drop(state);
         self.notify();
         Ok(is_contiguous)

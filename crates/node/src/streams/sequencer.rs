@@ -206,6 +206,7 @@ impl Streams {
         let (reply, written) = oneshot::channel();
         queue.push(Queued { delta, reply });
         state.grown.insert(draft.range);
+        self.publish_has_deltas(&state);
         state.own_admission = state.own_admission.max(draft.admitted.time);
         Ok(Attempt::Queued(origin_ts, written))
     }

@@ -131,3 +131,28 @@ pub(super) fn rows(engine: &Arc<dyn Engine>, origin: NodeId) -> Vec<u64> {
     };
     rows.map(origin_ts).collect()
 }
+
+/// A demand for all writes up to a time.
+pub(super) struct WritesUpTo(pub(super) Timestamp);
+
+impl super::Demand for WritesUpTo {
+    fn writes(&self, _: NodeId) -> Timestamp {
+        self.0
+    }
+
+    fn causes(&self, _: NodeId) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    fn stable_to(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    fn keys(&self) -> Vec<KeySpan> {
+        vec![KeySpan::all()]
+    }
+
+    fn began(&self) -> tokio::time::Instant {
+        tokio::time::Instant::now()
+    }
+}

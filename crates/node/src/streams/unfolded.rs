@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use latitude_directory::RangeRecord;
 use latitude_range::Overlay;
-use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
+use latitude_types::{KeySpan, NodeId, RangeId, Timestamp};
 
-use super::{State, Streams};
+use super::Streams;
 use crate::replica::handle::Replica;
+
+/// How long a fold counts as recent.
+const RECENT_MS: u64 = 3_000;
 
 /// The totals over all ranges on this node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,9 +46,7 @@ impl Streams {
 
     /// A cheap check that rules out unfolded local writes of this node in all ranges.
     pub(crate) fn may_have_own_unfolded(&self) -> bool {
-        let state = self.state();
-        state.frontier_of_writes() > Timestamp::ZERO
-            && (state.overlays.bytes() > 0 || !state.unclaimed.is_empty())
+        self.may_have_deltas() && self.last_own_write() > Timestamp::ZERO
     }
 
     /// An upper bound on the origin timestamps of the local writes that this node has acknowledged.
@@ -53,35 +54,12 @@ impl Streams {
         self.state().frontier_of_writes()
     }
 
-    /// For each range, the origin timestamp of this node's last unfolded write to one of `keys` in (`after`, `up_to`].
-    /// Omits the writes whose fold waits for a lock.
-    pub(crate) fn own_foldable(
-        &self,
-        keys: &[(KeyspaceId, &Key)],
-        after: Timestamp,
-        up_to: Timestamp,
-    ) -> BTreeMap<RangeId, Timestamp> {
-        let (mut state, own) = (self.state(), self.inner.node);
-        let (mut limits, mut lasts) = (BTreeMap::new(), BTreeMap::new());
-        for &(keyspace, key) in keys {
-            let range = state.range_of(keyspace, key.as_bytes());
-            let Some(overlay) = state.overlays.get_mut(&range) else { continue };
-            if overlay.first_with_key(own, std::iter::once(key)).is_none() {
-                continue;
-            }
-            let limit = *limits
-                .entry(range)
-                .or_insert_with(|| state.foldable_to(range, own).map_or(up_to, |to| to.min(up_to)));
-            let of_own = |_: &State, origin| if origin == own { limit } else { Timestamp::ZERO };
-            let deltas = state.shown(range, &KeySpan::of_key(key), of_own);
-            let Some(origins) = state.folded.get(&range) else { continue };
-            if let Some(&(_, last)) = deltas.unfolded(origins).get(&own)
-                && last > *lasts.get(&range).unwrap_or(&after)
-            {
-                lasts.insert(range, last);
-            }
-        }
-        lasts
+    /// Whether a replica has unfolded deltas, or has folded any in the last seconds.
+    pub(crate) fn has_recent_deltas(&self, handle: &Replica) -> bool {
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        let since_ms = self.now_ms().saturating_sub(RECENT_MS);
+        origins.iter().any(|origin| origin.folded.ms() > since_ms)
+            || self.state().overlays.get(&handle.id()).is_some_and(|overlay| !overlay.is_empty())
     }
 
     /// Whether the unfolded deltas of the range, or of the node, have reached their quota.

@@ -1,14 +1,15 @@
-//! The deltas that a read may see, and the deltas that a session still lacks on this node.
+//! The deltas that a read may see on this node.
 
-use latitude_probe::InjectedBug;
-use latitude_range::{Origin, VisibleDeltas};
+use std::sync::Arc;
+
+use latitude_range::{Delta, VisibleDeltas};
 use latitude_streams::MissingDependency;
 use latitude_types::{
     Dependencies, Key, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
     RoutingKey, Timestamp, WriteTime,
 };
 
-use super::ownership::Owner;
+use super::ownership::{NOWHERE, Owner};
 use super::{State, Streams};
 
 impl Streams {
@@ -77,6 +78,11 @@ impl Streams {
         self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
     }
 
+    /// The unfolded copy of a write in the range's overlay.
+    pub(crate) fn unfolded_copy(&self, range: RangeId, id: &OperationId) -> Option<Arc<Delta>> {
+        self.state().overlays.get(&range)?.of_id(id).cloned()
+    }
+
     /// The time of the youngest unfolded write to this key, visible or not, if it was born at `birth` or later.
     pub(crate) fn youngest_write_since(
         &self,
@@ -101,47 +107,6 @@ impl Streams {
         origins.filter(|origin| *origin != self.inner.node).collect()
     }
 
-    /// Returns an origin at which the session may have a write that is missing from the base (contract 1.2
-    /// rule 4).
-    ///
-    /// `span` and `origins` describe the reader's snapshot of the base, and `own` the session's writes. No
-    /// write of an origin is missing if the base has folded up to `own`, or if the overlay proves that the
-    /// interval in between has no delta.
-    pub(crate) fn own_unfolded(
-        &self,
-        range: RangeId,
-        span: &KeySpan,
-        origins: &[Origin],
-        own: &OriginTimestamps,
-    ) -> Option<NodeId> {
-        let cut = InjectedBug::OwnCut.is_on().then(|| self.state().visible.clone());
-        let behind = |origin: &&Origin| {
-            let needed = own.of(origin.node);
-            let is_cut = cut.as_ref().is_some_and(|cut| needed <= cut.of(origin.node));
-            !is_cut && origin.folded < origin.capped(needed)
-        };
-        let mut behind = origins.iter().filter(behind).peekable();
-        behind.peek().filter(|_| !InjectedBug::OwnIgnored.is_on())?;
-        let state = self.state();
-        let first = behind.peek().map(|origin| origin.node);
-        // If the range has split since the snapshot, the overlay lacks deltas for some of the snapshot's
-        // keys.
-        let is_same = state.keys.get(&range).is_some_and(|(_, now)| now == span);
-        let Some(overlay) = state.overlays.get(&range).filter(|_| is_same) else { return first };
-        let here = self.inner.node;
-        behind
-            .find(|origin| {
-                let held = if origin.node == here {
-                    state.frontier.durable()
-                } else {
-                    state.watermarks.of(range, origin.node).unwrap_or_default()
-                };
-                let needed = origin.capped(own.of(origin.node));
-                held < needed || !overlay.has_none(origin.node, origin.folded, needed)
-            })
-            .map(|origin| origin.node)
-    }
-
     /// Returns an upper bound on the origin timestamps of this node's own writes in `span` that the base may
     /// lack. Only durable writes count, since no others are acknowledged.
     pub(crate) fn last_own_unfolded(
@@ -150,19 +115,26 @@ impl Streams {
         at: RoutingKey<'_>,
         span: impl FnOnce() -> KeySpan,
     ) -> Option<Timestamp> {
+        if !self.may_have_deltas() {
+            return None;
+        }
         let mut state = self.state();
         let own = self.inner.node;
-        let Owner::Range(range) = *state.owner(keyspace, at)? else {
-            return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
+        let range = match state.owner(keyspace, at) {
+            Some(Owner::Range(range)) => *range,
+            Some(Owner::Gap { .. }) => {
+                return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
+            }
+            None => NOWHERE,
+        };
+        let durable = state.frontier.durable();
+        let Some(overlay) = state.overlays.get_mut(&range) else {
+            // The replica is not open, or has not joined the streams yet.
+            return state.unclaimed.last_of(own, keyspace, &span());
         };
         // Fast path: the overlay rarely has any of this node's own deltas.
-        state.overlays.get(&range)?.first_of(own)?;
-        let durable = |state: &State, origin| match origin == own {
-            true => state.frontier.durable(),
-            false => Timestamp::ZERO,
-        };
-        let unfolded = state.shown(range, &span(), durable).unfolded(state.folded.get(&range)?);
-        unfolded.get(&own).map(|(_, highest)| *highest)
+        overlay.first_of(own)?;
+        overlay.last_in_span(own, &span(), (Timestamp::ZERO, durable))
     }
 }
 

@@ -357,7 +357,10 @@ fn a_local_write_born_before_a_log_write_loses_to_it_wherever_it_is_folded() {
 fn an_overlay_proves_nothing_about_dropped_deltas() {
     let mut overlay = Overlay::default();
     overlay.insert(Arc::new(delta(1, 80, 79, "a", put(1))));
-    let none = |overlay: &Overlay, from, to| overlay.has_none(NodeId(1), ms(from), ms(to));
+    let none = |overlay: &Overlay, from, to| {
+        overlay.dropped(NodeId(1)) <= ms(from)
+            && overlay.of_origin(NodeId(1), ms(from), ms(to)).next().is_none()
+    };
     assert!(none(&overlay, 50, 79) && !none(&overlay, 50, 80));
     let mut replica = replica();
     let mut origins = replica.range().meta().origins.clone();

@@ -193,6 +193,8 @@ impl Run<'_> {
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
             no_forward: !attempt.may_forward,
             relay: self.relay == Relay::InUse,
+            checks_reads: options.checks_reads && !read,
+            contended_call: options.contended_call,
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some(operation),

@@ -37,9 +37,9 @@ use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
 use crate::kv::read::full;
 use crate::kv::watch::poll;
-use crate::kv::{commit, own_writes};
 use crate::replica::{distant, idle};
 use crate::streams;
+use crate::streams::requests;
 
 /// The keepalives for a bulk frame that waits for the disk. After them, the disk counts as hung.
 const BULK_KEEPALIVES_MAX: u32 = 10;
@@ -265,7 +265,7 @@ impl Peer {
     fn transaction(&self, call: Call, body: Bytes) -> Reply {
         let kv = Arc::clone(&self.control.kv);
         Reply::Later(Box::pin(async move {
-            match commit::message::on_message(&kv, &body).await {
+            match crate::kv::commit::message::on_message(&kv, &body).await {
                 Ok(body) => call.success(body),
                 Err(error) => call.failure(error),
             }
@@ -378,7 +378,10 @@ impl Peer {
     fn fold(&self, call: Call, body: Bytes) -> Reply {
         let kv = Arc::clone(&self.control.kv);
         Reply::Later(Box::pin(async move {
-            call.outcome(own_writes::on_fold_request(&kv, call.range, &body).await)
+            match requests::on_message(&kv.streams, &kv.replicas, call.range, &body).await {
+                Ok(body) => call.success(body),
+                Err(error) => call.failure(error),
+            }
         }))
     }
 

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use latitude_consensus::{Class, Transport, TransportError};
 use latitude_placement::slowness::Speed;
 use latitude_rpc::pb::{peer as pb, v1};
-use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId, Timestamp};
+use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -241,16 +241,15 @@ impl Peers {
         v1::ClusterHealth::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
-    /// Makes a range's leader fold some local writes at once. Resolves when it has proposed that.
+    /// Sends a message about the folds of a range.
     pub(crate) async fn fold(
         &self,
-        leader: NodeId,
+        node: NodeId,
         range: RangeId,
-        up_to: &OriginTimestamps,
-    ) -> Result<(), TransportError> {
-        let to = ReplicaId { node: leader, ..ReplicaId::default() };
-        let body = postcard::to_stdvec(up_to).expect("timestamps always serialize").into();
-        self.queue(pb::MessageKind::Fold, to, range, Class::Heartbeat, body).await.map(drop)
+        body: Bytes,
+    ) -> Result<Bytes, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Fold, to, range, Class::Heartbeat, body).await
     }
 
     /// Requests tokens from the home node of a rate limit.

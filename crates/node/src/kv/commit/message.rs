@@ -38,12 +38,15 @@ pub(super) enum Message {
     IsProceeding(OperationId),
     /// A Prepare with its suffix, after a full keyspace has rejected a part.
     StepWithRoom(Box<Call>, Vec<u8>, Room),
+    /// A step with its suffix, whose conditions [check reads](Call::checks_reads).
+    StepAfterReads(Box<Call>, Vec<u8>, Room),
 }
 
 impl Message {
     pub(super) fn step(call: &Call) -> Self {
         let (suffix, call) = (call.step.suffix(), Box::new(call.clone()));
         match call.room {
+            room if call.checks_reads => Self::StepAfterReads(call, suffix, room),
             Room::Own if suffix.is_empty() => Self::Step(call),
             Room::Own => Self::StepWithSuffix(call, suffix),
             room => Self::StepWithRoom(call, suffix, room),
@@ -67,6 +70,9 @@ pub(crate) struct Call {
     pub(crate) timeout: Duration,
     #[serde(skip)]
     pub(crate) room: Room,
+    /// See [`Request::checks_reads`].
+    #[serde(skip)]
+    pub(crate) checks_reads: bool,
 }
 
 /// How a Prepare gets its room in a full keyspace.
@@ -177,6 +183,11 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::
         Message::StepWithRoom(mut call, suffix, room) => {
             call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
             call.room = room;
+            encode(&serve(kv, &call).await)
+        }
+        Message::StepAfterReads(mut call, suffix, room) => {
+            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            (call.room, call.checks_reads) = (room, true);
             encode(&serve(kv, &call).await)
         }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),

@@ -86,6 +86,7 @@ fn ask_instead_of(call: &Call, prepare: &Prepare) -> Call {
         token: None,
         timeout: call.timeout,
         room: Room::Own,
+        checks_reads: false,
     }
 }
 

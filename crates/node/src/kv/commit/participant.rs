@@ -69,7 +69,7 @@ impl Serving<'_> {
         self.kv.host.require_store(Outcome::NotApplied)?;
         let write = self.accept_write(OperationKind::Log).await?;
         check_unanswered(write.id)?;
-        (operation.must_fold, operation.deps) = (self.must_fold(write.op), self.session_deps());
+        (operation.must_fold, operation.deps) = (self.must_fold().await?, self.session_deps());
         operation.extensions.extend(self.sum_limit());
         let walk = self.walk_long_spans().await?;
         // A walk must not use up the time that a step may wait for locks and folds.
@@ -97,6 +97,12 @@ impl Serving<'_> {
     /// Without this, transactions could pass a key or a span to each other forever, and its deltas would never be folded.
     fn add_deltas_of_keys(&self, must_fold: &mut OriginTimestamps) {
         let Some(part) = self.request.operation.transaction() else { return };
+        // The postponement has begun with a fold.
+        if !self.kv.streams.may_have_deltas()
+            || self.kv.streams.are_folds_postponed(self.handle.id())
+        {
+            return;
+        }
         for span in part.keys().map(KeySpan::of_key).chain(part.spans().iter().cloned()) {
             for (origin, last) in
                 self.kv.streams.last_unfolded(self.handle, &span, |_| Timestamp::MAX)

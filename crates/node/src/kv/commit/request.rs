@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::message::{Call, Room};
 use super::part::Part;
 use crate::kv::deadlines::give_up_at;
+use crate::kv::demand::{covers, is_conditional, keys_of};
 use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
@@ -179,6 +180,26 @@ impl Commit {
             .collect()
     }
 
+    /// The keys and spans of the conditions.
+    pub(super) fn checked(&self) -> impl Iterator<Item = (KeyspaceId, KeySpan)> {
+        self.conditions.iter().map(|(keyspace, condition)| (keyspace.id, keys_of(condition)))
+    }
+
+    /// The keys and spans in which it must see the local writes of the node that has received it.
+    pub(super) fn keys_with_node_writes(&self) -> impl Iterator<Item = (KeyspaceId, KeySpan)> {
+        let Request { checks_reads, session, session_is_implicit, .. } = &self.request;
+        let has_session = session.is_some() && !session_is_implicit;
+        let written = self.writes.iter().filter(move |(keyspace, write)| {
+            let has_read = |(of, condition): &(Arc<KeyspaceRecord>, Condition)| {
+                of.id == keyspace.id && covers(condition, &write.key)
+            };
+            (!has_session || is_conditional(&write.op, &write.removed_ids))
+                && !(*checks_reads && self.conditions.iter().any(has_read))
+        });
+        let written = written.map(|(keyspace, write)| (keyspace.id, KeySpan::of_key(&write.key)));
+        self.checked().filter(move |_| !*checks_reads).chain(written)
+    }
+
     fn key_bytes(&self) -> usize {
         let keys = self.keys().into_iter().map(|(_, key)| key.as_bytes().len());
         let bounds = |span: KeySpan| span.start().len() + span.end().map_or(0, <[u8]>::len);
@@ -260,6 +281,9 @@ impl Request {
             region: header.region.clone(),
             session: call.token.as_deref().map(Token::decode).transpose()?,
             session_is_implicit: false,
+            checks_reads: call.checks_reads,
+            contended_call: None,
+            poll: None,
             moment: None,
             staleness_max: None,
             ack_replicas: header.ack_replicas,

@@ -12,7 +12,7 @@ use latitude_consistency::Token;
 use latitude_directory::Directory;
 use latitude_range::{Abort, Attempt, Outcome, Record, Step, Vote};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Error, Key, KeySpan, KeyspaceId, RangeId, RoutingKey,
+    CommitTimestamp, Dependencies, Error, KeySpan, KeyspaceId, RangeId, RoutingKey, Timestamp,
 };
 use tokio::time::{Instant, timeout};
 
@@ -270,6 +270,7 @@ impl<'a> Round<'a> {
             token: None,
             timeout: Duration::ZERO,
             room: Room::Own,
+            checks_reads: false,
         };
         self.early_finish = Some(EarlyFinish::send(self.kv, part, call, until));
     }
@@ -304,6 +305,12 @@ impl<'a> Round<'a> {
                 (Phase::Prepare(..), Some(bytes)) => Room::Granted(*bytes),
                 _ => Room::Own,
             },
+            checks_reads: match phase {
+                Phase::Commit(commit) | Phase::Prepare(commit, _) => {
+                    commit.request.checks_reads && self.kv.has_new_tokens()
+                }
+                Phase::Ask | Phase::Finish(_) | Phase::Forget => false,
+            },
         };
         let delivered = deliver(self.kv, call, part.keys[0].clone(), until);
         let commits = matches!(phase, Phase::Finish(Outcome::Committed(_)));
@@ -320,23 +327,29 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// The encoded session for a part. A request without one sees the local writes of the node that received it.
+    /// The encoded session for a part, which also requires the local writes that this node has acknowledged.
     fn session(&self, commit: &Commit, part: &Part) -> Option<Vec<u8>> {
-        if let Some(session) = &commit.request.session {
-            return Some(session.encode());
-        }
-        let Kv { cluster, streams, .. } = self.kv;
-        let last_own = |key: &Key| {
-            streams.last_own_unfolded(part.keyspace, RoutingKey::At(key.as_bytes()), || {
-                KeySpan::of_key(key)
-            })
+        let Some(last) = self.last_own_write(commit, part) else {
+            return commit.request.session.as_ref().map(Token::encode);
         };
-        let in_spans = part.spans.iter().filter_map(|span| {
-            streams.last_own_unfolded(part.keyspace, RoutingKey::At(span.start()), || span.clone())
-        });
-        let last = part.keys.iter().filter_map(last_own).chain(in_spans).max()?;
-        let mut session = Token::new(cluster.id()?);
-        session.require_folded(cluster.node().ok()?, last);
+        let mut session =
+            commit.request.session.clone().or_else(|| self.kv.cluster.id().map(Token::new))?;
+        self.kv.require_own_writes(&mut session, last);
         Some(session.encode())
+    }
+
+    /// The last unfolded write of this node that a part must see.
+    fn last_own_write(&self, commit: &Commit, part: &Part) -> Option<Timestamp> {
+        let streams = Some(&self.kv.streams).filter(|streams| streams.may_have_deltas())?;
+        let in_keyspace = commit.keys_with_node_writes().filter(|(of, _)| *of == part.keyspace);
+        let last_of = |(_, keys): (KeyspaceId, KeySpan)| {
+            // The keys of a part include the first one of each of its spans.
+            let first = part.keys.partition_point(|key| key.as_bytes() < keys.start());
+            let first = part.keys.get(first).filter(|key| keys.contains(key.as_bytes()));
+            let in_span = || part.spans.iter().find_map(|span| span.intersection(&keys));
+            let start = first.map(KeySpan::of_key).or_else(in_span)?;
+            streams.last_own_unfolded(part.keyspace, RoutingKey::At(start.start()), || keys)
+        };
+        in_keyspace.filter_map(last_of).max()
     }
 }

@@ -168,6 +168,10 @@ impl Serving<'_> {
             self.handle.closed_timestamps.record_read();
             self.handle.group.wake();
         }
+        // Only a check before the snapshot finds all stable causes.
+        if self.request.plan.level == Level::Strict && self.needs_fold() {
+            return Part::NeedsOwnRequest;
+        }
         // Read the applied position first, so that the snapshot contains everything up to it.
         let (applied, _) = self.handle.group.applied_position();
         let closed = self.handle.closed_timestamps.reached(applied);
@@ -183,7 +187,7 @@ impl Serving<'_> {
 
     /// Reads a part from a snapshot that has all entries up to `closed`.
     fn part_from(&self, reader: &Reader<'_>, closed: Option<Closed>) -> Result<Part, Error> {
-        if self.own_unfolded(reader).is_some() {
+        if self.missing_in(reader).is_some() {
             return Ok(Part::NeedsOwnRequest);
         }
         let last_commit_ts = reader.meta().last_commit_ts;

@@ -12,11 +12,8 @@ use std::time::Duration;
 
 use latitude_consistency::Token;
 use latitude_probe::InjectedBug;
-use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{
-    Dependencies, Error, KeySpan, Level, NodeId, OriginTimestamps, Reason, Timestamp,
-};
+use latitude_types::{Dependencies, Error, KeySpan, Level, OriginTimestamps, Reason, Timestamp};
 use tokio::time::Instant;
 
 use super::unmet::{RESULT, SESSION, Unmet, Waiter};
@@ -242,20 +239,5 @@ impl Serving<'_> {
     fn waiter(&self) -> Waiter<'_> {
         let needs_quorum = self.request.may_fall_back();
         Waiter { kv: self.kv, give_up: self.short_deadline(), needs_quorum }
-    }
-
-    /// Returns an origin that has local writes of the session which this range's base may lack. The leader
-    /// must fold those first.
-    pub(crate) fn own_unfolded(&self, reader: &Reader<'_>) -> Option<NodeId> {
-        let own = self.request.session.as_ref()?.own();
-        if *own == OriginTimestamps::default() {
-            return None;
-        }
-        self.kv.streams.own_unfolded(
-            self.handle.id(),
-            &reader.meta().span,
-            &reader.meta().origins,
-            own,
-        )
     }
 }

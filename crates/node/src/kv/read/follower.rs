@@ -1,6 +1,6 @@
 //! Strict reads at a voter whose leader is [distant](crate::replica::distant).
 //!
-//! The voter catches up with a new closed timestamp and with its session's local writes, and reads its own base. It leaves
+//! The voter catches up with a new closed timestamp and with the local writes that it must see, and reads its own base. It leaves
 //! every other case to the leader.
 
 use std::time::Duration;
@@ -8,13 +8,14 @@ use std::time::Duration;
 use latitude_consistency::Route;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, Reason};
-use tokio::time::{Instant, timeout, timeout_at};
+use latitude_types::{Error, NodeId, OriginTimestamps, Reason};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ReadEvidence;
 use crate::kv::deadlines::Wait;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
+use crate::streams::{Missing, requests};
 
 /// A follower lags if it needs longer than this to reach a closed timestamp.
 const LAG_MAX: Wait = Wait { fixed: Duration::from_millis(100), round_trips: 2 };
@@ -33,9 +34,8 @@ impl Serving<'_> {
     pub(super) async fn follower_read(&self) -> Result<Answer, Error> {
         let to_leader = || not_leader(self.handle.id(), self.handle.group.leadership().leader);
         // With a wrong clock, this node cannot tell whether a key is due.
-        if self.kv.cluster.peers.is_unsynced()
-            || self.needs_fold() && self.leader_for_fold().is_none()
-        {
+        let is_stopped = |missing: Missing| self.leader_for_fold(&missing.all()).is_none();
+        if self.kv.cluster.peers.is_unsynced() || self.missing_folds().is_some_and(is_stopped) {
             return Err(to_leader());
         }
         let (has_caught_up, ()) = futures::join!(self.catches_up(), self.request_fold());
@@ -67,42 +67,52 @@ impl Serving<'_> {
         Ok(answer)
     }
 
-    /// Whether the base lacks local writes of the session.
-    pub(super) fn needs_fold(&self) -> bool {
-        let Some(session) = &self.request.session else { return false };
-        let origins = self.handle.group.origins();
-        let origins = origins.borrow();
-        let range = self.handle.id();
-        self.kv.streams.own_unfolded(range, &origins.span, &origins, session.own()).is_some()
+    /// The distant leader, if it can fold up to `needed` for this replica.
+    fn leader_for_fold(&self, needed: &OriginTimestamps) -> Option<NodeId> {
+        let may_fold = self.explain_stopped_fold(needed).is_none();
+        self.handle.distant_leader(&self.kv.cluster).filter(|_| may_fold)
     }
 
-    /// The distant leader, if it can fold the session's local writes for this replica.
-    fn leader_for_fold(&self) -> Option<NodeId> {
-        let Self { kv, handle, request, .. } = *self;
-        let own = request.session.as_ref()?.own();
-        let may_fold = self.explain_stopped_fold(own).is_none();
-        handle.distant_leader(&kv.cluster).filter(|_| may_fold)
-    }
-
-    /// Asks a distant leader to fold the session's local writes, and waits briefly for the fold. This replica completes
-    /// the fold's quorum, so the wait is one round trip. The caller must check the base afterwards.
+    /// Asks a distant leader to fold the local writes that the request must see, and waits briefly for the fold. This
+    /// replica completes the fold's quorum, so the wait is one round trip. The caller must check the base afterwards.
     pub(super) async fn request_fold(&self) {
-        let Self { kv, handle, request, .. } = *self;
-        let Some(session) = request.session.as_ref().filter(|_| self.needs_fold()) else { return };
-        let Some(leader) = self.leader_for_fold() else { return };
+        if let Some(missing) = self.missing_folds() {
+            // Boxed, so that the futures of other requests stay small.
+            Box::pin(self.fold_at_leader(missing)).await;
+        }
+    }
+
+    async fn fold_at_leader(&self, missing: Missing) {
+        let Self { kv, handle, .. } = *self;
+        let needed = missing.all();
+        self.request_streams(&missing);
+        let Some(leader) = self.leader_for_fold(&needed) else { return };
         kv.streams.mark_awaited();
         handle.group.request_offers();
-        let folded = async {
-            kv.cluster.peers.fold(leader, handle.id(), session.own()).await.ok()?;
-            let mut origins = handle.group.origins();
+        let refused = async {
+            if requests::fold(&kv.cluster.peers, leader, handle.id(), &needed).await.is_ok() {
+                std::future::pending().await
+            }
+        };
+        // A stream that arrives may prove that no fold is needed.
+        let met = async {
+            let (mut origins, mut streams) = (handle.group.origins(), kv.streams.changes());
             origins.mark_unchanged();
             while self.needs_fold() {
-                origins.changed().await.ok()?;
+                tokio::select! {
+                    biased;
+                    changed = origins.changed() => changed.ok()?,
+                    changed = streams.changed() => changed.ok()?,
+                }
             }
             Some(())
         };
-        let until = self.give_up_at().min(LAG_MAX.deadline(&kv.cluster.peers));
-        let _ = timeout_at(until, folded).await;
+        tokio::select! {
+            biased;
+            () = refused => {}
+            _ = met => {}
+            () = sleep_until(self.give_up_at().min(LAG_MAX.deadline(&kv.cluster.peers))) => {}
+        }
     }
 
     /// Whether the replica reaches a new closed timestamp in time. The request carries this node's clock, so that

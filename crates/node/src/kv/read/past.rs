@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use latitude_consistency::Moment;
-use latitude_types::{KeySpan, Level, OriginTimestamps, RangeId, Timestamp};
+use latitude_types::{KeySpan, Level, RangeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -77,7 +77,7 @@ impl Serving<'_> {
     pub(super) fn enter_past(&self, moment: &Moment) -> bool {
         // A session with local writes needs the last fold of each range. Near voters answer too fast for any gain.
         let reads_past = moment.level() == Level::Sequential
-            && *moment.session().own() == OriginTimestamps::default()
+            && !moment.session().requires_folds()
             && self.handle.group.needs_other_region();
         if reads_past {
             self.kv.used_ranges.record(self.handle.id(), Instant::now());

@@ -108,7 +108,7 @@ impl Serving<'_> {
                 return Ok(time);
             }
             // The entries come first, because they may admit an origin at which the session has written.
-            self.fold_session(moment).await?;
+            self.fold_session().await?;
             let needed = last_entry(handle);
             // Apply publishes its position after the locks.
             self.wait_briefly(applied_up_to(handle, needed), behind).await?;
@@ -177,16 +177,13 @@ impl Serving<'_> {
     }
 
     /// Waits until the base has the local writes of the moment's session, or refers the read to the leader.
-    async fn fold_session(&self, moment: &Moment) -> Result<(), Error> {
-        let own = moment.session().own();
+    async fn fold_session(&self) -> Result<(), Error> {
         if self.handle.leads() {
-            return self.wait_until_folded(own).await;
+            return self.wait_until_folded().await;
         }
         self.request_fold().await;
-        match self.needs_fold() {
-            true => Err(Error { leader: self.redirect().leader, ..self.not_folded_error(own) }),
-            false => Ok(()),
-        }
+        let Some(missing) = self.missing_folds() else { return Ok(()) };
+        Err(Error { leader: self.redirect().leader, ..self.not_folded_error(&missing.all()) })
     }
 
     /// Reads from a replica that has reached the moment. No new lock can be older, so each wait is for other locks.

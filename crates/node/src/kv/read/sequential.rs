@@ -188,10 +188,11 @@ impl Serving<'_> {
                 return Ok(Err(Shortfall { reason: Reason::StalenessUnproved, message }));
             }
         }
-        if let Some(origin) = self.own_unfolded(reader).filter(|_| !without_own) {
-            let stopped = session.and_then(|session| self.explain_stopped_fold(session.own()));
-            let message = stopped.unwrap_or_else(|| {
-                format!("this session's local writes at {origin} are not in this replica's log yet")
+        if let Some(missing) = self.missing_in(reader).filter(|_| !without_own) {
+            let needed = missing.all();
+            let message = self.explain_stopped_fold(&needed).unwrap_or_else(|| {
+                let (origin, _) = needed.by_node[0];
+                format!("the read depends on local writes at {origin} that are not in this replica's log yet")
             });
             return Ok(Err(Shortfall { reason: Reason::NotFolded, message }));
         }

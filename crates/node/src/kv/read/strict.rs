@@ -27,15 +27,14 @@ impl Serving<'_> {
         let proof = tokio::select! {
             biased;
             proof = barrier => proof?,
+            never = self.fold_early() => match never {},
             missing = quorum::lost(&self.kv.cluster, self.handle, self.give_up_at()) => {
                 return Err(missing.unwrap_or_else(|| self.timeout_error()));
             }
         };
         drop(waiting);
         // Entries applied during this fold are harmless: the read index stays valid.
-        if let Some(own) = self.request.session.as_ref().map(Token::own) {
-            self.wait_until_folded(own).await?;
-        }
+        self.wait_until_folded().await?;
         // Keys that become due during the read may stay, or a scan of steadily expiring keys would never end.
         let mut due_by = None;
         let mut first_read = None;

@@ -32,6 +32,8 @@ use crate::cluster::Cluster;
 use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
 use crate::kv::read::locks;
+use crate::kv::request::PolledKeys;
+use crate::kv::serve::Serving;
 use crate::kv::{Kv, meters, quorum, router};
 use crate::replica::handle::Replica;
 
@@ -183,6 +185,7 @@ impl Polled {
         match level {
             Level::Eventual => {
                 session.observe_clock(deps.seen.highest().max(deps.log_highest().time));
+                session.observe_commit_ts(self.last_change);
             }
             _ => session.observe_deps(&deps),
         }
@@ -490,10 +493,16 @@ async fn cover_session(
     let mut request = router::parse(&kv.cluster, command, keyspace, started)?;
     // A causal read that returns no token does not wait for the causes of its row, which the watch may not need.
     request.session_is_implicit = poll.is_session_implicit || level == Level::Causal;
+    if level == Level::Sequential {
+        // A watch reports a cause once it is folded.
+        let is_read = matches!(poll.purpose, Purpose::Read | Purpose::Moment);
+        let level = if is_read { poll.level } else { level };
+        request.poll = Some(Box::new(PolledKeys { level, spans: poll.spans().cloned().collect() }));
+    }
     // Usually the closed timestamp of a strict poll has covered the session, and the read would find nothing to wait for.
     if poll.close == Close::Now
         && poll.level == Level::Strict
-        && request.session.as_ref().is_some_and(|session| covers(kv, handle, session))
+        && covers(&Serving { kv, handle, request: &request, started })
     {
         meters::count(kv, handle, &request);
         return Ok(());
@@ -501,13 +510,11 @@ async fn cover_session(
     router::serve_boxed(kv, handle, &request, started).await.map(drop)
 }
 
-/// Whether the base has all entries and local writes of a session.
-fn covers(kv: &Kv, handle: &Replica, session: &Token) -> bool {
+/// Whether the base has all entries and local writes that the session of a request needs.
+fn covers(serving: &Serving<'_>) -> bool {
+    let Some(session) = &serving.request.session else { return false };
     // The entries come first, because they may admit an origin at which the session has written.
-    handle.has_entries_up_to(session.session_ts()) && {
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        kv.streams.own_unfolded(handle.id(), &origins.span, &origins, session.own()).is_none()
-    }
+    serving.handle.has_entries_up_to(session.session_ts()) && !serving.needs_fold()
 }
 
 /// Waits until the replica has all entries that were committed before this call.

@@ -29,6 +29,11 @@ impl Folds {
         merged.iter().for_each(|(origin, (_, last))| self.shown.advance(*origin, *last));
     }
 
+    /// For each origin, the last unfolded delta in the result.
+    pub(super) fn shown(&self) -> impl Iterator<Item = (NodeId, Timestamp)> {
+        self.shown.by_node.iter().copied()
+    }
+
     /// Adds the poll's deltas to those that were reported earlier, and drops the folded ones.
     pub(super) fn update(&self, unfolded: &mut OriginTimestamps) {
         unfolded.join(&self.shown);

@@ -37,13 +37,14 @@ impl Serving<'_> {
         let Accepted { key, op, context, id: WriteId { id, answered_below }, .. } = write;
         check_unanswered(write.id)?;
         with_deadline(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
-        let must_fold = self.must_fold(op);
+        self.lock_time(op)?;
+        let mut must_fold = self.must_fold().await?;
+        self.inject_optional_fold(&mut must_fold).await;
         let deps = if InjectedBug::LogDepsDropped.is_on() {
             Dependencies::default()
         } else {
             self.session_deps()
         };
-        self.lock_time(op)?;
         let operation = || LogOperation {
             id,
             answered_below,
@@ -96,25 +97,14 @@ impl Serving<'_> {
         self.log_answer(written, durable_on, &must_fold, &deps).await
     }
 
-    /// The local writes that must be in the base before the write.
-    pub(crate) fn must_fold(&self, op: &Op) -> OriginTimestamps {
-        let Self { kv, handle, request, .. } = *self;
-        let mut must_fold =
-            request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
-        // A log write does not name the values that it removes, so all that its session saw must be folded first
-        // (pitfall B9).
-        let removes_observed = op.traits().removes_observed.contains(&handle.record.value_type);
-        if let Some(session) = request.session.as_ref().filter(|_| removes_observed) {
-            must_fold.join(&kv.streams.all_it_may_have_seen(&session.deps().seen));
-            let origins = Arc::clone(&handle.group.origins().borrow());
-            let own = handle.group.replica().node;
-            if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
-                // This node is not an origin, so it has no reports of the stable writes that tokens omit. The
-                // session's clock is an upper bound for them.
-                origins.iter().for_each(|origin| must_fold.advance(origin.node, session.clock()));
-            }
+    /// Fails unless this replica leads a quorum, as far as it knows.
+    pub(in crate::kv) fn require_leadership(&self) -> Result<(), Error> {
+        let current = self.handle.group.leadership();
+        match self.missing_quorum() {
+            None if current.token.is_some() => Ok(()),
+            None => Err(not_leader(self.handle.id(), current.leader)),
+            Some(error) => Err(error),
         }
-        must_fold
     }
 
     /// Proposes an operation once. The first poll queues it, unless it needs room in a full keyspace.

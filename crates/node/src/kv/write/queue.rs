@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::host::stages;
 use crate::kv::commit::{overdue, settle};
 use crate::kv::deadlines::Wait;
-use crate::kv::own_writes::WAIT_MAX;
+use crate::kv::folds::WAIT_MAX;
 use crate::kv::serve::{Serving, internal};
 use crate::replica::lock_queue::{Blocker, Place, Rank, Stage};
 use crate::replica::proposer::{Walk, Written};

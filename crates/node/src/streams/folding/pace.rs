@@ -53,6 +53,8 @@ impl Streams {
     /// Returns the current pace, and the ranges that have received deltas since the last call.
     pub(super) fn take_grown(&self) -> (Pace, BTreeMap<RangeId, Backlog>) {
         let mut state = self.state();
+        // Deltas also leave without a fold, with their replica.
+        self.publish_has_deltas(&state);
         let grown = std::mem::take(&mut state.grown).into_iter();
         let grown = grown.map(|range| (range, self.backlog_in(&state, range))).collect();
         (Pace::of(state.overlays.with_deltas()), grown)
@@ -62,7 +64,7 @@ impl Streams {
         self.backlog_in(&self.state(), range)
     }
 
-    fn backlog_in(&self, State { overlays, .. }: &State, range: RangeId) -> Backlog {
+    pub(super) fn backlog_in(&self, State { overlays, .. }: &State, range: RangeId) -> Backlog {
         let Some(overlay) = overlays.get(&range).filter(|overlay| !overlay.is_empty()) else {
             return Backlog::Empty;
         };

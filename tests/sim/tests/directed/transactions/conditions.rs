@@ -6,14 +6,13 @@ use latitude_client::wire::condition::Expected;
 use latitude_client::wire::reply::Result as Reply;
 use latitude_consistency::Token;
 use latitude_rpc::pb::peer::Class;
-use latitude_types::OriginTimestamps;
 
 use super::super::script::{get, put};
 use super::*;
 
 /// A lag of the streams that a condition waits for.
 const SHORT_LAG: Duration = ms(150);
-/// The longest wait for an optional fold.
+/// Less than a request waits for a fold.
 const WAIT_MAX: Duration = ms(400);
 
 /// A session that has made no local write.
@@ -32,12 +31,15 @@ impl<'a> Worker<'a> {
 
     /// Returns whether a strict write was applied, and how long it took at the node.
     async fn write(&self, node: u32, operation: Operation) -> Result<(bool, Duration)> {
-        let command =
-            wire::Command { token: self.token.clone(), ..command(Level::Strict, operation) };
+        self.send(node, command(Level::Strict, operation)).await
+    }
+
+    async fn send(&self, node: u32, command: wire::Command) -> Result<(bool, Duration)> {
+        let command = wire::Command { token: self.token.clone(), ..command };
         let began = Instant::now();
         let reply = self.script.host.send(node, command).await?;
         let token = Token::decode(&reply.token)?;
-        ensure!(*token.own() == OriginTimestamps::default(), "the token names a fold: {token:?}");
+        ensure!(!token.requires_folds(), "the token names a fold: {token:?}");
         Ok((is_applied(reply)?, began.elapsed()))
     }
 }
@@ -135,7 +137,7 @@ fn a_condition_sees_the_write_of_another_session_at_a_leader_or_a_follower() {
 }
 
 #[test]
-fn a_bound_sees_the_adds_of_its_node_unless_their_fold_could_fail_another_condition() {
+fn a_bound_sees_the_adds_of_its_node_unless_its_call_has_read_the_counter() {
     play(equidistant(62), led_by_n1(), async |script| {
         warm_up(script).await?;
         let worker = Worker::new(script).await?;
@@ -154,8 +156,9 @@ fn a_bound_sees_the_adds_of_its_node_unless_their_fold_could_fail_another_condit
         for amount in [1, -1] {
             let read = unchanged(script, "a").await?;
             script.send(2, Level::Causal, increment("a")).await?;
+            let commit = command(Level::Strict, commit_if(vec![read], vec![add("a", amount)]));
             let (applied, took) =
-                worker.write(2, commit_if(vec![read], vec![add("a", amount)])).await?;
+                worker.send(2, wire::Command { checks_reads: true, ..commit }).await?;
             ensure!(applied && took < SHORT_LAG, "{amount}: {applied} after {took:?}");
             sleep(SECOND).await;
         }
@@ -164,27 +167,23 @@ fn a_bound_sees_the_adds_of_its_node_unless_their_fold_could_fail_another_condit
 }
 
 #[test]
-fn only_a_condition_on_the_content_of_a_written_key_waits_and_only_briefly() {
+fn only_a_condition_on_a_written_key_that_its_call_has_not_read_waits() {
     play(equidistant(63), registers(), async |script| {
         let worker = Worker::new(script).await?;
         let version = script.strict().put("k", "old").await?.value.to_wire();
         lag_stream(script, 10 * SECOND).await;
         script.send(2, Level::Causal, put("k", "first")).await?;
 
-        for operation in
-            [compare("b", Compared::Absent(true)), compare("k", Compared::Version(version))]
-        {
-            let (applied, took) = worker.write(2, operation.clone()).await?;
-            ensure!(applied && took < ROUND_TRIP * 3 / 2, "{operation:?} took {took:?}");
-        }
-        // The fold is late, so the condition goes without it.
-        let again = compare("k", Compared::Value("second".into()));
-        let (applied, took) = worker.write(2, again.clone()).await?;
-        ensure!(applied && (WAIT_MAX..WAIT_MAX + 2 * ROUND_TRIP).contains(&took), "{took:?}");
-        // It leaves most of a short timeout to the write.
+        let swap = command(Level::Strict, compare("k", Compared::Version(version)));
         let token = worker.token.clone();
-        let hurried = wire::Command { token, timeout_ms: 300, ..command(Level::Strict, again) };
-        ensure!(is_applied(script.host.send(2, hurried).await?)?);
+        let sent = script.host.send(2, wire::Command { token, ..swap.clone() }).await;
+        // The next swap proves that this one had no effect.
+        ensure!(sent.as_ref().is_err_and(|error| error.reason == Reason::NotFolded), "{sent:?}");
+        let other_key = command(Level::Strict, compare("b", Compared::Absent(true)));
+        for command in [other_key, wire::Command { checks_reads: true, ..swap }] {
+            let (applied, took) = worker.send(2, command.clone()).await?;
+            ensure!(applied && took < ROUND_TRIP * 3 / 2, "{command:?} took {took:?}");
+        }
         Ok(())
     });
 }
@@ -204,21 +203,21 @@ fn a_condition_after_its_own_sessions_write_takes_no_extra_round_trip() {
 }
 
 #[test]
-fn a_condition_does_not_wait_for_a_lock_that_stops_the_fold() {
+fn a_condition_needs_the_fold_only_up_to_the_last_write_of_its_key() {
     play(equidistant(65), led_by_n1(), async |script| {
         let worker = Worker::new(script).await?;
         get_stuck(script).await?;
         lag_stream(script, SHORT_LAG).await;
         let take = |key| Operation::CounterAdd(counter_add(key, -1));
         for (node, before, after) in [(1, "b", "c"), (2, "d", "e")] {
-            // The lock on "a" stops the fold between the two writes of `before`.
-            for key in [before, "a", before, after] {
+            // The lock on "a" stops the fold between the other two writes.
+            for key in [before, "a", after] {
                 script.send(node, Level::Causal, increment(key)).await?;
             }
             let (applied, took) = worker.write(node, take(before)).await?;
             ensure!(applied && took < WAIT_MAX, "n{node}: {applied} after {took:?}");
-            let (applied, took) = worker.write(node, take(after)).await?;
-            ensure!(!applied && took < ROUND_TRIP * 3 / 2, "n{node}: {applied} after {took:?}");
+            let stopped = worker.write(node, take(after)).await;
+            ensure!(stopped.is_err(), "n{node}: {stopped:?}");
         }
         Ok(())
     });

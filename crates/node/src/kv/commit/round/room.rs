@@ -88,6 +88,7 @@ impl Round<'_> {
                 token: None,
                 timeout: Duration::ZERO,
                 room: Room::Measure,
+                checks_reads: false,
             };
             let (whole, served) =
                 (whole.clone(), deliver(self.kv, call, piece.keys[0].clone(), until));

@@ -169,9 +169,7 @@ impl<'a> Source<'a> {
     /// The steps of a strict read whose session is at the moment. The call has carried a clock above the moment.
     async fn pass_as_leader(self, handle: &Replica, barrier: &Barrier) -> Result<Proof, Error> {
         let proof = handle.strict_read_barrier(at(barrier.moment)).await?;
-        if let Some(session) = &self.request.session {
-            self.serving(handle).wait_until_folded(session.own()).await?;
-        }
+        self.serving(handle).wait_until_folded().await?;
         if !barrier.due.is_empty() {
             let expired = Box::pin(expiry::expire(self.kv, handle, barrier.due.clone())).await;
             expired.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })?;
