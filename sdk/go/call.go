@@ -64,6 +64,9 @@ func (c *Client) execute(ctx context.Context, command *pb.Command, deadline time
 
 // executeIn is like execute, for a pinned handle, in a span that the caller ends.
 func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb.Command, deadline time.Time) (*pb.Reply, error) {
+	if c.checksReads {
+		command.ChecksReads, command.ContendedCall = isWrite(command), c.contendedCall
+	}
 	size := proto.Size(command)
 	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")

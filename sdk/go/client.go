@@ -29,6 +29,10 @@ type Client struct {
 	isBackground bool
 	// For the access log: the length of the prefix that the handle is deleting, or 0.
 	deletedPrefixLen uint32
+	// The conditions of its writes check the reads of the same call.
+	checksReads bool
+	// The id of a call that runs again after a conflict, or 0.
+	contendedCall uint64
 }
 
 // Connect connects to a cluster. ctx limits only this call. The URL has the form

@@ -59,6 +59,8 @@ type Tx struct {
 	// The written keys of each keyspace, in order.
 	sorted        map[string][]string
 	readsInFlight int
+	// A read has returned the result of an earlier one.
+	hasReusedRead bool
 	// Whether the function has returned.
 	isClosed bool
 	// The error of the first invalid write or late use.
@@ -88,7 +90,7 @@ func (c *Client) Transaction(ctx context.Context, function func(*Tx) error, opts
 	}
 	o.level = pb.Level_LEVEL_STRICT
 	return c.traceFunction(ctx, "transaction", func(ctx context.Context, trace *functionTrace) error {
-		return c.pinned().runTransaction(ctx, trace, function, o)
+		return c.forCheckedCall().runTransaction(ctx, trace, function, o)
 	})
 }
 
@@ -118,6 +120,7 @@ func (c *Client) runTransaction(ctx context.Context, trace *functionTrace, funct
 			return gaveUp(ctx, refusal("DEADLINE_EXCEEDED", message))
 		}
 		// The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
+		c = c.afterConflict()
 		if next = nil; len(tx.writes) == 0 && tx.moment == nil {
 			next = newMoment(false, nil)
 		}
@@ -305,6 +308,7 @@ func (tx *Tx) send(ctx context.Context, name string, read *pb.Command) (*pb.Repl
 func (tx *Tx) fetchAll(ctx context.Context, name string, keys []string) error {
 	tx.mu.Lock()
 	unread := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return tx.reads[address{name, key}] != nil })
+	tx.hasReusedRead = tx.hasReusedRead || len(unread) < len(keys)
 	tx.mu.Unlock()
 	for together := range slices.Chunk(unread, itemsMax) {
 		chunks := slices.Collect(slices.Chunk(together, readKeysMax))
@@ -348,11 +352,16 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 	if failure == nil {
 		failure = tx.err
 	}
+	client := *tx.client
+	if tx.hasReusedRead {
+		// The commit must check even the session's latest writes.
+		client.contendedCall = 0
+	}
 	if failure == nil && len(tx.writes) > 0 {
 		if err := tx.announceWrites(); err != nil {
 			return "", err
 		}
-		result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
+		result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
 		if err != nil {
 			return "", err
 		}
@@ -367,7 +376,7 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		return "", failure
 	}
 	// A result or a failure counts only if the reads that led to it agree.
-	result, err := tx.client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
+	result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
 	if err != nil {
 		if failed, ok := errors.AsType[*Error](err); ok {
 			failed.Outcome = NotApplied // The request has no writes.

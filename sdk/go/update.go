@@ -1,6 +1,7 @@
 package latitude
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -22,7 +23,7 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 	if err != nil {
 		return nil, err
 	}
-	c = c.pinned()
+	c = c.forCheckedCall()
 	// A write that has begun gets its full timeout. A shorter one could make its outcome unknown.
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
@@ -42,8 +43,23 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 		} else if written.Applied {
 			return value, nil
 		}
+		c = c.afterConflict()
 		if !sleep(ctx, pause/2+rand.N(pause/2)) || time.Now().After(deadline) {
 			return nil, gaveUp(ctx, &pb.Error{Reason: "DEADLINE_EXCEEDED", Message: "other writes changed the key during every attempt"})
 		}
 	}
+}
+
+// forCheckedCall returns the handle for a call that reads keys, and then writes if they are unchanged.
+func (c *Client) forCheckedCall() *Client {
+	handle := *c.pinned()
+	handle.checksReads = true
+	return &handle
+}
+
+// afterConflict returns a handle that names its call, so that folds of local writes do not fail it again.
+func (c *Client) afterConflict() *Client {
+	handle := *c
+	handle.contendedCall = cmp.Or(c.contendedCall, rand.Uint64()|1)
+	return &handle
 }

@@ -124,3 +124,19 @@ func TestOtherWritesKeepTheMomentOfASecondRun(t *testing.T) {
 	}
 	secondRun(t, db, write, read, 0, kept)
 }
+
+func TestACallCommitsAlthoughEachRunMeetsALocalWrite(t *testing.T) {
+	_, db := start(t)
+	ctx := t.Context()
+	disturb := func([]byte) ([]byte, error) {
+		_, err := db.Session("").Put(ctx, "steady", []byte("local"), latitude.Causal)
+		time.Sleep(100 * time.Millisecond) // The fold takes less.
+		return v, err
+	}
+	equal(t, db.Transaction(ctx, func(tx *latitude.Tx) error {
+		tx.Put(db, "report", must(disturb(must(tx.Get(ctx, db, "steady")))))
+		return nil
+	}), nil)
+	equal(t, string(must(db.Get(ctx, "report")).Value), "v")
+	equal(t, string(must(db.Update(ctx, "steady", disturb))), "v")
+}

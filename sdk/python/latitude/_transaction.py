@@ -14,9 +14,10 @@ import copy
 import functools
 import inspect
 import random
+import secrets
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from . import _options, _scan, ops
@@ -76,6 +77,11 @@ def check_size(transaction: pb.Commit | pb.Transact) -> None:
         raise LatitudeError("BATCH_TOO_LARGE", f"{message}. {hint}")
 
 
+def new_call_id() -> int:
+    """Names a call after its first conflict, so that folds of local writes do not fail it again."""
+    return secrets.randbits(63) + 1
+
+
 def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:
     commit = pb.Commit()
     for keyspace, conditions, writes in changes:
@@ -93,6 +99,9 @@ class Sender:
     options: Defaults
     timeout: float
     level: Level = "strict"
+    # Whether the conditions of its commits check its own reads.
+    checks_reads: bool = False
+    contended_call: int = 0
 
     def name_and_ttl(self, keyspace: Keyspace) -> tuple[str, Seconds | None]:
         if not hasattr(keyspace, "_name_and_ttl"):
@@ -103,7 +112,7 @@ class Sender:
         check_size(commit)
         if not (items := commit.conditions or commit.writes):
             raise invalid("the transaction is empty: add a condition or a write")
-        command = pb.Command(keyspace=items[0].keyspace, commit=commit)
+        command = pb.Command(keyspace=items[0].keyspace, commit=commit, checks_reads=self.checks_reads)
         return written(await self._call(command, now() + self.timeout).result())
 
     async def read(self, deadline: float, reads: list[pb.Command], moment: bytes | None) -> list[pb.Reply]:
@@ -121,7 +130,7 @@ class Sender:
                 call.cancel()
 
     def _call(self, command: pb.Command, deadline: float) -> Call:
-        command.region = self.context.nodes.url.region
+        command.region, command.contended_call = self.context.nodes.url.region, self.contended_call
         _options.apply(command, self.options, Defaults(level=self.level, accept=(), ttl=None))
         command.ClearField("max_staleness_ms")
         return Call(self.context, command, deadline)
@@ -135,6 +144,8 @@ class Buffer:
         self._has_commit = not (moment and moment.is_required)
         self.is_open = True
         self.has_nested_writes = False
+        # Whether a read has returned the result of an earlier one.
+        self._has_reused_read = False
         # Whether a part of the function was still running when it returned.
         self._is_unfinished = False
         # An item for each read in flight. Unlike a counter, a list needs no lock among threads.
@@ -158,6 +169,7 @@ class Buffer:
         """It reads scanned rows again, because they lack the time of their last change."""
         with self._reading():
             self._abandon_moment_if(lambda written: any(written.has_key(name, key) for key in keys))
+            self._has_reused_read |= any((name, key) in self._reads for key in keys)
             for together in _chunks([key for key in keys if (name, key) not in self._reads], _ITEMS_MAX):
                 chunks = _chunks(together, _READ_KEYS_MAX)
                 reads = [pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)) for chunk in chunks]
@@ -171,6 +183,7 @@ class Buffer:
         self._check_open()
         if (name, key) in self._scanned and (name, key) not in self._reads:
             self._abandon_moment_if(lambda written: written.has_key(name, key))
+            self._has_reused_read = True
             return self._with_own_write(name, self._scanned[name, key])
         return (await self.read(name, [key]))[0]
 
@@ -234,7 +247,7 @@ class Buffer:
         self._announce_writes(is_repeatable=is_repeatable)
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions(), writes=writes)
-        result = await self.sender.commit(commit)
+        result = await self._send_commit(commit)
         if result.failed_bound is None:
             return _changed(commit, result)
         # With current values, the function might not have made the add.
@@ -249,10 +262,15 @@ class Buffer:
             return None
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions())
         try:
-            return _changed(commit, await self.sender.commit(commit)) if commit.conditions else None
+            return _changed(commit, await self._send_commit(commit)) if commit.conditions else None
         except UnknownOutcomeError as error:
             # The request has no writes.
             raise LatitudeError(error.reason, error.message) from None
+
+    async def _send_commit(self, commit: pb.Commit) -> Written:
+        """After a reused read, the commit must check even the session's latest writes. So it names no call."""
+        call = 0 if self._has_reused_read else self.sender.contended_call
+        return await replace(self.sender, checks_reads=True, contended_call=call).commit(commit)
 
     def _announce_writes(self, *, is_repeatable: bool) -> None:
         """Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict."""
@@ -469,6 +487,7 @@ async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]], *
                 raise LatitudeError("DEADLINE_EXCEEDED", message + advice)
             await sender.context.sleep(pause * random.uniform(0.5, 1))
             pause = min(2 * pause, _PAUSE_MAX_SECONDS)
+            sender = replace(sender, contended_call=sender.contended_call or new_call_id())
             # The rows of a moment are older, so they fail a check more often. Every other run reads current ones.
             moment = Moment(sender.context.waiters, is_required=False) if buffer.only_reads and not moment else None
 

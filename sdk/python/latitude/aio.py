@@ -255,14 +255,19 @@ class Client:
         `change` gets None if the key does not exist. It reads and writes at level strict,
         and calls `change` again after a concurrent write.
         """
-        options = Options(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
-        pinned, deadline, pause = self._pinned(), self._deadline(options), 0.002
+        options = Defaults(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
+        pinned, deadline, pause, call = self._pinned(), self._deadline(options), 0.002, 0
+        name = encode(key)
         while True:
-            old = await pinned.get(key, **options)
+            reply = await pinned._execute(pb.Command(get=pb.Get(key=name), contended_call=call), options)
+            old = Entry(name, reply.get, Receipt(reply.receipt))
             result = change(old.value)
             new = None if isinstance(result, ops.Delete) else encode(result)
-            if (await pinned.compare_and_set(key, old.version, new, ttl=ttl, **options)).applied:
+            write = ops.compare_and_set(name, old.version, new, ttl=ttl)
+            write.checks_reads, write.contended_call = True, call
+            if written(await pinned._execute(write, options)).applied:
                 return new
+            call = call or _transaction.new_call_id()
             if now() >= deadline:
                 raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt")
             await self._context.sleep(pause * random.uniform(0.5, 1))

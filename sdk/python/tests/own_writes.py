@@ -4,6 +4,7 @@ It starts its node from LATITUDE_BIN.
 """
 
 import asyncio
+import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -116,6 +117,17 @@ class OwnWrites(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(
             second_run(db, write, lambda tx: (tx.scan(db, "cold/"), tx.get(db, "cold"))), (([], None), KEPT)
         )
+
+    def test_a_call_commits_although_each_run_meets_a_local_write(self) -> None:
+        db = self.db
+
+        def disturb(_: object) -> str:
+            db.session().put("steady", "local", level="causal")
+            time.sleep(0.1)  # The fold takes less.
+            return "v"
+
+        db.transaction(lambda tx: tx.put(db, "report", disturb(tx.get(db, "steady"))))
+        self.assertEqual((db.get("report").value, db.update("steady", disturb)), (b"v", b"v"))
 
     async def test_asyncio_sees_a_write_that_began_before_the_run(self) -> None:
         db = await self.enterAsyncContext(await aio.connect(self.node.url, timeout=60))

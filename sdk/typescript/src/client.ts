@@ -45,7 +45,17 @@ import { pages, select } from "./scan.js";
 import { decodeToken, Session } from "./session.js";
 import { span, successor } from "./span.js";
 import { type RequestSpan, traceFunction, type Tracer } from "./trace.js";
-import { type Changes, checkSize, checkWrite, commit, type Sender, Transaction, type View } from "./transaction.js";
+import {
+  type CallFields,
+  type Changes,
+  checkSize,
+  checkWrite,
+  commit,
+  newCallId,
+  type Sender,
+  Transaction,
+  type View,
+} from "./transaction.js";
 import { parse } from "./url.js";
 import { now, sleep } from "./wait.js";
 import { warn } from "./warn.js";
@@ -256,12 +266,18 @@ export class Client {
     checkOptions("update", options);
     const { timeoutMs, signal, ttlMs, ackReplicas } = options;
     const [pinned, deadline] = [this.#pinned(), this.#deadline(options)];
+    const name = copy(key);
+    const read: Options = { timeoutMs, signal, level: "strict", accept: [] };
+    const write = { timeoutMs, signal, ttlMs, ackReplicas };
+    let contendedCall: bigint | undefined;
     for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, 100)) {
-      const old = await pinned.get(key, { timeoutMs, signal, level: "strict", accept: [] });
+      const reply = await pinned.#execute(ops.get(name, read), read, { contendedCall });
+      const old = entry(name, resultOf(reply, "get"), reply);
       const result = await change(old.value);
       const next = result === null ? undefined : copy(result);
-      const { applied } = await pinned.compareAndSet(old.key, old.version, next, { timeoutMs, signal, ttlMs, ackReplicas });
-      if (applied) return next;
+      const swap = ops.compareAndSet(name, old.version, next, write);
+      if (written(await pinned.#execute(swap, write, { checksReads: true, contendedCall })).applied) return next;
+      contendedCall ??= newCallId();
       if (now() >= deadline) {
         throw new LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt");
       }
@@ -556,9 +572,9 @@ export class Client {
         }
         return { name: handle.#keyspace || "default", ttlMs: ttl(handle.#defaults.ttlMs) };
       },
-      prepare: (keyspace, operation) => {
+      prepare: (keyspace, operation, fields) => {
         const [command, deadline] = [this.keyspace(keyspace).#complete({ operation }, options), this.#deadline(options)];
-        return (moment) => context.execute({ ...command, maxStalenessMs: undefined, moment }, deadline, options.signal);
+        return (moment) => context.execute({ ...command, ...fields, maxStalenessMs: undefined, moment }, deadline, options.signal);
       },
     };
   }
@@ -586,8 +602,9 @@ export class Client {
     return now() + this.#timeoutMs(options);
   }
 
-  #execute(operation: ops.Operation, options: Options): Promise<pb.Reply> {
-    return this.#context.execute(this.#complete(operation, options), this.#deadline(options), options.signal);
+  #execute(operation: ops.Operation, options: Options, fields?: CallFields): Promise<pb.Reply> {
+    const command = Object.assign(this.#complete(operation, options), fields);
+    return this.#context.execute(command, this.#deadline(options), options.signal);
   }
 
   #complete({ operation, ttlMs }: ops.Operation, options: Options & Expiring): Command {

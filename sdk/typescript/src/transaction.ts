@@ -10,6 +10,7 @@
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { randomBytes } from "node:crypto";
 import { types } from "node:util";
 
 import { create } from "@bufbuild/protobuf";
@@ -60,7 +61,15 @@ export interface Sender {
   session: Session;
   describe(keyspace: Client): { name: string; ttlMs: bigint | undefined };
   /** Prepares a request with the whole timeout. A commit that is cut short would have an unknown outcome. */
-  prepare(keyspace: string, operation: ops.Operation["operation"]): Send;
+  prepare(keyspace: string, operation: ops.Operation["operation"], call?: CallFields): Send;
+}
+
+/** The fields of a command that describe its call. */
+export type CallFields = Partial<Pick<pb.Command, "checksReads" | "contendedCall">>;
+
+/** Names a call after its first conflict, so that folds of local writes do not fail it again. */
+export function newCallId(): bigint {
+  return randomBytes(8).readBigUInt64LE() | 1n;
 }
 
 type Work<T> = (tx: Transaction) => T | Promise<T>;
@@ -86,6 +95,9 @@ export class Transaction {
   readonly #scanned = new Map<string, Seen>();
   readonly #spans: { keyspace: string; span: pb.SpanMark }[] = [];
   readonly #writes = new Map<string, pb.CommitWrite>();
+  readonly #contendedCall: bigint | undefined;
+  /** Whether a read has returned the result of an earlier one. */
+  #hasReusedRead = false;
   #isOpen = true;
   #readsInFlight = 0;
   /** Whether a part of the function was still running when it returned. */
@@ -94,19 +106,21 @@ export class Transaction {
   /** Whether the function has returned a generator instead of a promise. */
   #isGenerator = false;
 
-  private constructor(sender: Sender, moment: Moment | undefined) {
-    [this.#sender, this.#moment] = [sender, moment];
+  private constructor(sender: Sender, moment: Moment | undefined, contendedCall?: bigint) {
+    [this.#sender, this.#moment, this.#contendedCall] = [sender, moment, contendedCall];
     this.#sessionWrites = moment && !moment.isRequired ? new WrittenKeys() : undefined;
   }
 
   /** @internal */
   static async run<T>(sender: Sender, work: Work<T>, deadline: number, isRepeatable: boolean, inRun: InRun): Promise<T> {
     let moment: Moment | undefined;
+    let contendedCall: bigint | undefined;
     for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
-      const tx: Transaction = new Transaction(sender, moment);
+      const tx: Transaction = new Transaction(sender, moment, contendedCall);
       const { outcome, changed } = await inRun(() => tx.#runOnce(work, isRepeatable));
       if (!changed) return settle(outcome);
       tx.#checkRepeatable(changed);
+      contendedCall ??= newCallId();
       if (now() + pauseMs >= deadline) {
         const advice = tx.#writes.size ? "" : ": use `read`, which has no conflicts";
         const message = `other writes changed a key during every run of the transaction, last ${changed}${advice}`;
@@ -277,6 +291,7 @@ export class Transaction {
     // A scanned row lacks `changed`, so it serves only the calls that return a bare value.
     const known = (target: string) => this.#reads.get(target) ?? (wanted && this.#scanned.get(target));
     const unread = keys.filter((key) => !known(address(name, key)));
+    this.#hasReusedRead ||= unread.length < keys.length;
     for (const together of chunks(unread, ITEMS_MAX)) {
       // The function may catch an error and return, so no read may stay in flight.
       (await Promise.allSettled(chunks(together, READ_KEYS_MAX).map((chunk) => this.#fetch(name, chunk)))).forEach(settle);
@@ -293,7 +308,7 @@ export class Transaction {
 
   async #send(keyspace: string, read: ops.Operation["operation"]): Promise<pb.Reply> {
     this.#checkOpen();
-    const request = this.#sender.prepare(keyspace, read);
+    const request = this.#sender.prepare(keyspace, read, { contendedCall: this.#contendedCall });
     const sent = this.#moment?.read(request) ?? request();
     this.#readsInFlight++;
     return sent.finally(() => this.#readsInFlight--);
@@ -334,7 +349,7 @@ export class Transaction {
     if (!writes.length) return this.#validate();
     this.#announceWrites(isRepeatable);
     const conditions = this.#conditions();
-    const result = await send(this.#sender, conditions, writes);
+    const result = await this.#sendCommit(conditions, writes);
     if (result.failedBound === undefined) return changedRead(conditions, result);
     // With current values, the function might not have made the add.
     const changed = await this.#validate();
@@ -374,12 +389,18 @@ export class Transaction {
     if (!this.#writes.size && this.#moment && !this.#moment.isLost) return undefined;
     const conditions = this.#conditions();
     try {
-      return conditions.length ? changedRead(conditions, await send(this.#sender, conditions, [])) : undefined;
+      return conditions.length ? changedRead(conditions, await this.#sendCommit(conditions, [])) : undefined;
     } catch (error) {
       if (!(error instanceof UnknownOutcomeError)) throw error;
       // The request has no writes.
       throw new LatitudeError(error.reason, "the reads of the transaction could not be checked", { cause: error });
     }
+  }
+
+  /** After a reused read, the commit must check even the session's latest writes. So it names no call. */
+  #sendCommit(conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {
+    const contendedCall = this.#hasReusedRead ? undefined : this.#contendedCall;
+    return send(this.#sender, conditions, writes, { checksReads: true, contendedCall });
   }
 
   #conditions(): pb.CommitCondition[] {
@@ -428,11 +449,11 @@ export function checkSize(items: number): void {
   throw new LatitudeError("BATCH_TOO_LARGE", `${message}. ${hint} ${scans}`);
 }
 
-async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[]): Promise<Written> {
+async function send(sender: Sender, conditions: pb.CommitCondition[], writes: pb.CommitWrite[], call?: CallFields): Promise<Written> {
   checkSize(conditions.length + writes.length);
   const first = conditions[0] ?? writes[0];
   if (!first) throw invalid("the transaction is empty: add a condition or a write");
-  return written(await sender.prepare(first.keyspace, { case: "commit", value: { conditions, writes } })());
+  return written(await sender.prepare(first.keyspace, { case: "commit", value: { conditions, writes } }, call)());
 }
 
 /** Names the key or the span of the failed condition. */

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { connect, ops, text } from "latitude";
 import * as testing from "latitude/testing";
@@ -100,4 +101,14 @@ test("other writes keep the moment", async () => {
   };
   const read = async (tx) => [await tx.scan(db, "cold/"), await tx.get(db, "cold")];
   assert.deepEqual(await secondRun(db, write, read), [[[], undefined], KEPT]);
+});
+
+test("a call commits although each run meets a local write", async () => {
+  const disturb = async () => {
+    await db.session().put("steady", "local", { level: "causal" });
+    await sleep(100); // The fold takes less.
+    return "v";
+  };
+  await db.transaction(async (tx) => tx.put(db, "report", await tx.get(db, "steady").then(disturb)));
+  assert.deepEqual([text((await db.get("report")).value), text(await db.update("steady", disturb))], ["v", "v"]);
 });
