@@ -26,7 +26,7 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use latitude_checker::History;
-use latitude_checker::history::{MicroOp, Operation, Outcome, Value};
+use latitude_checker::history::{Body, MicroOp, Operation, Outcome, Value};
 use latitude_checker::linearizable::{self, Budget, monitor};
 use latitude_checker::sequential::{self, Method, Report};
 use latitude_checker::{causal, convergence, counter, durability, mixed, promise, sessions, set};
@@ -34,6 +34,7 @@ use latitude_client::Level;
 
 use crate::bank;
 use crate::load::Workload;
+use crate::nemesis::Fault;
 
 /// The level assumed for an operation that records none.
 const DEFAULT_LEVEL: latitude_checker::Level = latitude_checker::Level::Strict;
@@ -94,7 +95,7 @@ pub fn worst<'a>(checks: impl IntoIterator<Item = &'a Check>) -> &'a Finding {
 
 /// Checks a history of a workload.
 pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
-    let operations = history.operations();
+    let operations = with_faults(history);
     let mut checks = match workload {
         Workload::Register | Workload::Append | Workload::LongFork => {
             return check_log_operations(operations);
@@ -192,6 +193,23 @@ fn linearizable(strict: &[Operation]) -> Check {
         }
     };
     Check { name: "linearizable", finding }
+}
+
+/// The operations of a history, marked with the exceptions that its faults allow.
+///
+/// The harness does not know when a node looks unreachable to another one, so a fault excuses its whole run.
+fn with_faults(history: &History) -> Vec<Operation> {
+    let events = history.events().iter().filter(|of| matches!(of.body, Body::Nemesis { .. }));
+    let names: BTreeSet<&String> = events.map(|event| &event.f).collect();
+    let harmless = [Fault::Lag, Fault::Leaders, Fault::Move, Fault::LostReplies].map(Fault::name);
+    let has_outage = names.iter().any(|name| !harmless.contains(name));
+    let has_upgrade = names.contains(&Fault::Upgrade.name());
+    let mut operations = history.operations();
+    for Operation { extras, .. } in &mut operations {
+        extras.in_outage |= has_outage;
+        extras.in_upgrade |= has_upgrade;
+    }
+    operations
 }
 
 fn wrong_mismatch(error: anyhow::Error) -> Check {
@@ -314,6 +332,23 @@ mod tests {
     fn broken(recorder: &Recorder<std::io::Sink>, workload: Workload) -> Vec<&'static str> {
         let checks = judge(&recorder.history(), workload).into_iter();
         checks.filter(|of| matches!(of.finding, Finding::Broken(_))).map(|of| of.name).collect()
+    }
+
+    #[test]
+    fn a_strict_read_may_miss_a_cause_only_if_a_fault_can_cut_a_node_off() {
+        let recorder = Recorder::new(std::io::sink());
+        for key in ["post", "comment"] {
+            let write = vec![MicroOp::Write { key: key.to_owned(), value: 1 }];
+            let causal = Extras { level: Some("causal".to_owned()), ..Extras::default() };
+            recorder.invoke(0, 0, write.clone(), causal).unwrap();
+            recorder.ok(0, 0, write, Extras::default()).unwrap();
+        }
+        ok(&recorder, 1, read("comment", Value::Integer(1)), None);
+        ok(&recorder, 1, read("post", Value::Absent), None);
+        for (fault, is_broken) in [(Fault::Lag, true), (Fault::Kill, false)] {
+            recorder.nemesis(0, &fault.name(), serde_json::Value::Null).unwrap();
+            assert_eq!(broken(&recorder, Workload::Durability).contains(&"sessions"), is_broken);
+        }
     }
 
     #[test]

@@ -26,10 +26,11 @@
 //! - An operation without a level is causal. A conditional write always goes through the log. A successful
 //!   one has seen the value that it replaced. A failed one is ignored.
 //! - *Causal* operations follow the definition above.
-//! - *Strict and sequential* writes also follow it. Reads at these levels see only the log. From their past,
-//!   they must reflect the log writes and their own session's writes (including those passed by tokens). They
-//!   may miss a local write that the session only read, because it may not be folded yet. As with any read,
-//!   the write that they saw is in the past of later operations.
+//! - *Strict* operations, conditions and *sequential* writes also follow it.
+//! - A *sequential* read sees only the log. From its past, it must reflect the log writes, and the writes that
+//!   its own session has made or read (including those passed by tokens). It may miss another local write,
+//!   which may not be folded yet. So may a strict read or a condition in an outage. As with any read, the write
+//!   that it saw is in the past of later operations.
 //! - *Eventual* reads guarantee nothing, so the checker verifies only that their values were written.
 //!   *Eventual* writes carry no dependencies: a session that sees one need not see anything else. But such a
 //!   write is in the past of its own session's later operations, and it overwrites that session's earlier

@@ -34,13 +34,22 @@ impl Level {
             Some(name) => name.parse().map_err(|()| name)?,
             None => default_level,
         };
-        let conditional = |op: &MicroOp| {
-            use MicroOp::{BoundedAdd, CompareAndSet, PutIfAbsent};
-            matches!(op, CompareAndSet { .. } | PutIfAbsent { .. } | BoundedAdd { .. })
-        };
-        let by_log = !level.is_log() && operation.micro_ops.iter().any(conditional);
+        let by_log = !level.is_log() && has_condition(operation);
         Ok(if by_log { Self::Strict } else { level })
     }
+
+    /// Whether an operation at this level must see the local writes among the causes of all that its session has seen.
+    pub(crate) fn sees_causes(self, operation: &Operation) -> bool {
+        let folds_them = self == Self::Strict || has_condition(operation);
+        !self.is_log() || folds_them && !operation.extras.in_outage
+    }
+}
+
+fn has_condition(operation: &Operation) -> bool {
+    use MicroOp::{BoundedAdd, CompareAndSet, PutIfAbsent};
+    let conditional =
+        |op: &MicroOp| matches!(op, CompareAndSet { .. } | PutIfAbsent { .. } | BoundedAdd { .. });
+    operation.micro_ops.iter().any(conditional)
 }
 
 impl FromStr for Level {

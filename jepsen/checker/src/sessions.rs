@@ -20,10 +20,10 @@
 //!   (monotonic writes, writes follow reads).
 //!
 //! Eventual reads are not checked. An eventual write carries no dependencies, so a session that sees one need
-//! not see anything else, but the writer's own session must see it. Strict and sequential reads see only the
-//! log, and may miss local writes that their session only read. A read may also miss an indeterminate write,
-//! but a session that saw one has also seen the earlier operations of the writer's session. Reads of failed
-//! writes and values from thin air are left to the causal checker.
+//! not see anything else, but the writer's own session must see it. Of the local writes of other sessions, this
+//! checker requires none in a sequential read, or in a strict one during an outage. A read may also miss an
+//! indeterminate write, but a session that saw one has also seen the earlier operations of the writer's
+//! session. Reads of failed writes and values from thin air are left to the causal checker.
 //!
 //! This checker is cheaper than [`causal`](crate::causal), and it names the violated guarantee. But it
 //! follows dependencies through at most one more session, so a history that satisfies all four guarantees may
@@ -273,8 +273,8 @@ impl<'k, 'a> Sessions<'k, 'a> {
             return None;
         }
         let writes = &self.writes[self.keys[at]];
-        let log = self.visibility.levels[at].is_log();
-        let others = if log { &writes.log_by_chain } else { &writes.by_chain };
+        let sees_causes = self.visibility.levels[at].sees_causes(&self.operations[at]);
+        let others = if sees_causes { &writes.by_chain } else { &writes.log_by_chain };
         // The reply to a conditional write has the version that it wrote, not the one that it read.
         let reads = matches!(self.actions[at], Some(Action::Read(_)));
         let version = self.version(at).filter(|_| reads);

@@ -21,8 +21,8 @@
 //! A removal certainly observed an addition in three cases:
 //! - The addition is earlier in the removal's session.
 //! - Both went through the log, and the addition was acknowledged before the removal was invoked.
-//! - The element was added once, and the removal's session had read it. For a causal removal, that read may
-//!   be at any level except eventual. For a removal through the log, it must be strict or sequential.
+//! - The element was added once, and the removal's session had read it. Neither that read nor the removal is
+//!   eventual.
 //!
 //! A delete of the set is a removal of every element. The check is exact if each element is added once.
 //! [`removes`](crate::removes) checks elements that are added repeatedly.
@@ -59,8 +59,6 @@ struct Element {
     failed: Option<usize>,
     /// For each chain, the position of its first read that returned the element and was not eventual.
     seen: BTreeMap<usize, u32>,
-    /// Like `seen`, but only for reads of the log.
-    seen_in_log: BTreeMap<usize, u32>,
 }
 
 /// A removal of an element, or a delete of its set.
@@ -155,9 +153,6 @@ fn record_seen(
         for element in list {
             if let Some(element) = set.get_mut(element) {
                 element.seen.entry(place.chain).or_insert(place.at);
-                if visibility.levels[read].is_log() {
-                    element.seen_in_log.entry(place.chain).or_insert(place.at);
-                }
             }
         }
     }
@@ -191,14 +186,9 @@ fn has_observed(
     let returned = added.return_line.is_some_and(|line| line < removed.invoke_line);
     let log = visibility.levels[addition].is_log() && visibility.levels[removal].is_log();
     let in_session = visibility.order.places[addition].is_some_and(|place| own.holds(place));
-    let seen = match visibility.levels[removal] {
-        Level::Eventual => None,
-        Level::Causal => Some(&element.seen),
-        Level::Sequential | Level::Strict => Some(&element.seen_in_log),
-    };
-    let is_seen =
-        |seen: &BTreeMap<usize, u32>| seen.iter().any(|(&chain, &at)| own.of(chain) >= at);
-    let saw = element.additions.len() == 1 && seen.is_some_and(is_seen);
+    let has_read = element.seen.iter().any(|(&chain, &at)| own.of(chain) >= at);
+    let saw =
+        element.additions.len() == 1 && visibility.levels[removal] != Level::Eventual && has_read;
     (acknowledged && (in_session || (log && returned))) || saw
 }
 

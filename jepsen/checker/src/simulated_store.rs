@@ -65,7 +65,7 @@ type Cells = BTreeMap<usize, (usize, usize, CommitTimestamp)>;
 struct Session {
     seen: Vec<usize>,
     time: u64,
-    /// How much of each stream must be folded to include the session's own local writes.
+    /// How much of each stream must be folded to include the local writes that the session has made or read.
     own: Vec<usize>,
 }
 
@@ -289,7 +289,9 @@ fn perform(
     let conditional = matches!(op, MicroOp::CompareAndSet { .. } | MicroOp::PutIfAbsent { .. });
     let log = level.is_log() || conditional;
     let log_origin = store.streams.len() - 1;
-    if log {
+    if conditional || level == Level::Strict {
+        store.fold_all(&session.seen);
+    } else if log {
         store.fold_all(&session.own);
     } else if level == Level::Causal {
         let seen = session.seen.clone();
@@ -308,6 +310,7 @@ fn perform(
         let seen = &mut session.seen;
         seen.iter_mut().zip(&past).for_each(|(mine, more)| *mine = *more.max(mine));
         seen[origin] = seen[origin].max(at + 1);
+        session.own[origin] = session.own[origin].max(at + 1);
         session.time = session.time.max(stamp[0]);
     }
     let value = match op {

@@ -7,6 +7,7 @@ use crate::history::{MicroOp, Operation, Outcome, Value};
 struct Event<'a> {
     source: &'a Operation,
     log: bool,
+    sees_causes: bool,
     eventual: bool,
     state_read: Option<Option<i64>>,
     state_written: Option<Option<i64>>,
@@ -42,6 +43,10 @@ fn event(source: &Operation) -> Event<'_> {
     Event {
         source,
         log: conditional || matches!(level, "strict" | "sequential"),
+        sees_causes: match conditional || level == "strict" {
+            true => !source.extras.in_outage,
+            false => level != "sequential",
+        },
         eventual: !conditional && level == "eventual",
         state_read: state_read.filter(|_| did),
         state_written: state_written.filter(|_| did),
@@ -160,7 +165,13 @@ fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
     }
     for reader in (0..count).filter(|&at| does_read(at)) {
         let counts = |&a: &usize| {
-            let is_visible = !events[reader].log || events[a].log || session[a][reader];
+            let has_read = |at: usize| {
+                let is_recorded = !events[reader].source.extras.in_upgrade;
+                is_recorded && session[at][reader] && does_read(at) && found[at] == Some(a)
+            };
+            let is_known = session[a][reader]
+                || events[a].state_written != Some(None) && (0..count).any(has_read);
+            let is_visible = events[reader].sees_causes || events[a].log || is_known;
             writes(a) && same_key(a, reader) && past[a][reader] && is_visible
         };
         for a in (0..count).filter(counts) {

@@ -115,7 +115,7 @@ pub(super) struct Program<'a> {
     pub(super) chains: usize,
     /// The number of loose steps.
     pub(super) loose: usize,
-    /// For each step that reads the log: its own session's last local writes to the key.
+    /// For each step that reads the log: the last local writes to the key that its own session has made or read.
     pub(super) own_writes: Vec<Vec<usize>>,
     /// Pairs of writes by one session to one key, where the second is eventual. The second overwrites the
     /// first, although it does not depend on it.
@@ -316,6 +316,8 @@ impl<'a> Program<'a> {
         let eventual: HashMap<usize, usize> = (self.operations.len()..self.steps.len())
             .map(|write| (self.steps[write].source.invoke_line, write))
             .collect();
+        // For each key and chain, the local writes whose values its reads have returned.
+        let mut read = vec![BTreeMap::<usize, ChainWrites>::new(); self.keys.len()];
         order.walk(|at, own| {
             let step = &self.steps[at];
             // For an acknowledged eventual write, use the step of the write itself.
@@ -328,6 +330,17 @@ impl<'a> Program<'a> {
                 for (&chain, writes) in by_chain {
                     own_writes[at].extend(writes.upto(own.of(chain)).rfind(local));
                 }
+                for (&chain, writes) in
+                    read[step.key].iter().filter(|_| !step.source.extras.in_upgrade)
+                {
+                    own_writes[at].extend(writes.upto(own.of(chain)).next_back());
+                }
+            }
+            if let (Source::Step(write), Some(place)) = (self.sources[at], step.place)
+                && self.steps[write].state_written() != Some(None)
+                && !self.steps[write].level.is_log()
+            {
+                read[step.key].entry(place.chain).or_default().0.push((place.at, write));
             }
             if step.state_written().is_some() && step.level == Level::Eventual {
                 for (&chain, writes) in &self.writes[step.key].by_chain {

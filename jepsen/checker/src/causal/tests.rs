@@ -57,6 +57,7 @@ fn corrupt(operations: &mut [Operation], rng: &mut Rng) {
             operation.return_line = None;
         }
         (4, MicroOp::CompareAndSet { .. }, Outcome::Ok) => operation.outcome = Outcome::Mismatch,
+        (5, _, _) if rng.percent(30) => operation.extras.in_outage = true,
         (5, _, _) => operation.extras.level = other.extras.level,
         (6, _, Outcome::Ok) if rng.percent(20) => operation.outcome = Outcome::Fail,
         _ => operation.extras.token_from = Some(other.process),
@@ -365,14 +366,28 @@ fn an_eventual_read_is_checked_only_for_values_from_thin_air() {
 }
 
 #[test]
-fn a_strict_read_may_miss_a_local_write_that_its_session_only_read() {
-    use Level::{Causal, Strict};
+fn a_strict_read_sees_the_causes_of_its_session_except_in_an_outage() {
+    use Level::{Causal, Sequential, Strict};
+    let steps =
+        [(0, write("x", 1)), (0, write("y", 1)), (1, read("y", Some(1))), (1, read("x", None))];
+    let mut strict = with_levels(run(&steps), &[Causal, Causal, Strict, Strict]);
+    assert_eq!(pattern(&strict), Some(Pattern::WriteCOInitRead));
+    strict[3].extras.in_outage = true;
+    assert_eq!(pattern(&strict), None);
+    assert_eq!(pattern(&with_levels(run(&steps), &[Causal, Causal, Strict, Sequential])), None);
+}
+
+#[test]
+fn a_read_of_the_log_sees_the_local_writes_that_its_session_has_made_or_read() {
+    use Level::{Causal, Sequential, Strict};
     let steps = [(0, write("x", 1)), (1, read("x", Some(1))), (1, read("x", None))];
-    assert_eq!(pattern(&with_levels(run(&steps), &[Causal, Causal, Strict])), None);
-    let levels = [Strict, Causal, Strict];
-    assert_eq!(pattern(&with_levels(run(&steps), &levels)), Some(Pattern::WriteCOInitRead));
-    let levels = [Causal, Causal, Causal];
-    assert_eq!(pattern(&with_levels(run(&steps), &levels)), Some(Pattern::WriteCOInitRead));
+    for level in [Sequential, Strict] {
+        let mut steps = with_levels(run(&steps), &[Causal, Causal, level]);
+        steps[2].extras.in_outage = true;
+        assert_eq!(pattern(&steps), Some(Pattern::WriteCOInitRead));
+        steps[2].extras.in_upgrade = true;
+        assert_eq!(pattern(&steps), None);
+    }
     // A strict read reflects its session's own writes, and those that came with a token.
     let own = [(0, write("x", 1)), (0, read("x", None))];
     let own = with_levels(run(&own), &[Causal, Strict]);

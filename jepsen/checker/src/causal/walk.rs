@@ -346,7 +346,7 @@ impl<'p, 'a> Walk<'p, 'a> {
     fn seen(&self, at: usize, past: &Dependencies) -> Vec<usize> {
         let step = &self.program.steps[at];
         let writes = &self.program.writes[step.key];
-        let log = step.level.is_log();
+        let log = !step.level.sees_causes(step.source);
         let by_chain = if log { &writes.log_by_chain } else { &writes.by_chain };
         let mut seen = Vec::new();
         for (&chain, of_chain) in by_chain {

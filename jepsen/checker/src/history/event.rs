@@ -70,6 +70,10 @@ pub struct Extras {
     pub receipt: Option<serde_json::Value>,
     /// Whether this is a final read, sent after every fault had healed.
     pub is_final: bool,
+    /// Whether a node may have been unreachable meanwhile. A strict read or a condition may then miss a cause.
+    pub in_outage: bool,
+    /// Whether an upgrade was unfinished. A read of the log may then miss a local write that its session has only read.
+    pub in_upgrade: bool,
 }
 
 impl Extras {
@@ -84,6 +88,8 @@ impl Extras {
             token_from: late.token_from.or(early.token_from),
             receipt: late.receipt.or(early.receipt),
             is_final: late.is_final || early.is_final,
+            in_outage: late.in_outage || early.in_outage,
+            in_upgrade: late.in_upgrade || early.in_upgrade,
         }
     }
 }

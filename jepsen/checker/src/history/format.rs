@@ -33,6 +33,10 @@ struct Line<V> {
     receipt: Option<serde_json::Value>,
     #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
     is_final: bool,
+    #[serde(default, rename = "outage", skip_serializing_if = "std::ops::Not::not")]
+    in_outage: bool,
+    #[serde(default, rename = "upgrade", skip_serializing_if = "std::ops::Not::not")]
+    in_upgrade: bool,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -57,7 +61,17 @@ impl Event {
     }
 
     fn line<V>(&self, phase: Phase, process: Process, value: V, extras: &Extras) -> Line<V> {
-        let Extras { node, level, version, retry, token_from, receipt, is_final } = extras.clone();
+        let Extras {
+            node,
+            level,
+            version,
+            retry,
+            token_from,
+            receipt,
+            is_final,
+            in_outage,
+            in_upgrade,
+        } = extras.clone();
         let (index, time, f) = (self.index, self.time_nanos, self.f.clone());
         Line {
             index,
@@ -73,6 +87,8 @@ impl Event {
             token_from,
             receipt,
             is_final,
+            in_outage,
+            in_upgrade,
         }
     }
 }
@@ -107,6 +123,8 @@ impl<'de> Deserialize<'de> for Event {
                     token_from: line.token_from,
                     receipt: line.receipt,
                     is_final: line.is_final,
+                    in_outage: line.in_outage,
+                    in_upgrade: line.in_upgrade,
                 },
             },
             Process::Nemesis(_) if line.phase == Phase::Info => Body::Nemesis { value: line.value },

@@ -103,12 +103,12 @@ pub(super) fn all_are_kept(operations: &[Operation]) -> bool {
 
 fn read_is_valid(pairs: &Pairs<'_>, at: usize) -> bool {
     let Some(found) = pairs.found(at) else { return true };
-    let log = pairs.level(at).is_log();
+    let sees_causes = pairs.level(at).sees_causes(&pairs.operations[at]);
     pairs.before(at).into_iter().enumerate().all(|(guarantee, writes)| {
         let required: Vec<usize> = writes
             .into_iter()
             .filter(|&write| pairs.same_key(write, at))
-            .filter(|&write| !log || guarantee == 0 || pairs.level(write).is_log())
+            .filter(|&write| sees_causes || guarantee == 0 || pairs.level(write).is_log())
             .collect();
         let older = |write: usize| required.iter().any(|&newer| pairs.session[write][newer]);
         let mut candidates = pairs

@@ -127,6 +127,11 @@ fn each_violated_guarantee_is_reported_by_name() {
     let message =
         [(0, write("x", 1)), (0, write("y", 1)), (1, read("y", Some(1))), (1, read("x", None))];
     assert_eq!(rule(&run(&message)), Some(Guarantee::MonotonicWrites.broken()));
+    let mut strict = run(&message);
+    strict[3].extras.level = Some("strict".to_owned());
+    assert_eq!(rule(&strict), Some(Guarantee::MonotonicWrites.broken()));
+    strict[3].extras.in_outage = true;
+    assert_eq!(rule(&strict), None);
     // Write-to-read causality.
     let follows = [
         (0, write("x", 1)),

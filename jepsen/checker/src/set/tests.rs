@@ -136,7 +136,6 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
                     let reads = &operations[at].micro_ops[0];
                     operations[at].outcome == Outcome::Ok
                         && visibility.levels[at] != Level::Eventual
-                        && (visibility.levels[at].is_log() || !by.is_log())
                         && reads.key() == key
                         && visibility.order.places[at].is_some_and(|at| clocks[removal].holds(at))
                         && matches!(reads, MicroOp::Read { value: Value::List(list), .. } if list.contains(&element))
@@ -228,6 +227,8 @@ fn an_addition_wins_over_a_removal_that_did_not_observe_it() {
     let seeing = [(1, "causal", read(&[7])), (1, "causal", remove(7))];
     assert_eq!(end(&seeing, &[7]), Some("a removed element is back"));
     assert_eq!(end(&seeing, &[]), None);
+    let strict = [(1, "causal", read(&[7])), (1, "strict", remove(7))];
+    assert_eq!(end(&strict, &[7]), Some("a removed element is back"));
     let eventual = [(1, "causal", read(&[7])), (1, "eventual", remove(7))];
     assert_eq!(end(&eventual, &[7]), None);
     let own = [(0, "eventual", remove(7))];
@@ -259,7 +260,7 @@ fn a_delete_is_a_removal_of_every_element() {
     let seen_in_log = [(2, "sequential", read(&[7, 8])), (2, "sequential", delete())];
     assert_eq!(end(&seen_in_log, &[7]), Some("a removed element is back"));
     let seen_elsewhere = [(2, "causal", read(&[7, 8])), (2, "sequential", delete())];
-    assert_eq!(end(&seen_elsewhere, &[7]), None, "a causal read may see unfolded additions");
+    assert_eq!(end(&seen_elsewhere, &[7]), Some("a removed element is back"));
     let eventual = [(2, "causal", read(&[7, 8])), (2, "eventual", delete())];
     assert_eq!(end(&eventual, &[8]), None);
     let later = [(2, "strict", delete()), (2, "strict", add(8))];

@@ -11,6 +11,7 @@ use latitude_checker::mixed::Folded;
 use latitude_client::{
     CasOutcome, Error, Expected, Keyspace, Level, Proof, Reason, Receipt, Role, Scan, WriteTime,
 };
+use latitude_probe::Mark;
 use latitude_range::Content;
 use latitude_types::{CommitTimestamp, Key, Writer};
 use rand::seq::IndexedRandom;
@@ -21,6 +22,21 @@ use crate::violation::Check;
 
 /// The largest number of keys in a scan.
 const SCANNED_MAX: u32 = 4;
+
+/// The number of times that a replica has lacked a cause whose origin was unreachable.
+#[derive(Clone, Copy)]
+struct Outages(u64);
+
+impl Outages {
+    fn now() -> Self {
+        Self(Mark::CauseSurveyed.count())
+    }
+
+    /// The details of an operation that began at this count, and ends now.
+    fn extras(self) -> Extras {
+        Extras { in_outage: Self::now().0 > self.0, ..Extras::default() }
+    }
+}
 
 impl Shared {
     /// Reads a key. The outer `None` means that the read failed.
@@ -45,7 +61,7 @@ impl Shared {
         };
         host.log(&format!("{} reads {key} {level}, no staler than {bound:?}", client.process));
         self.recorder.invoke(client.process, nanos(host), read(Value::Absent), extras)?;
-        let sent = host.now();
+        let (sent, outages) = (host.now(), Outages::now());
         match keyspace.get(&key).await {
             Ok(answer) => {
                 if let Some(bound) = bound {
@@ -71,7 +87,7 @@ impl Shared {
                 let value = answer.value.map(|value| decode(&value.bytes)).transpose()?;
                 host.log(&format!("{} has read {key} = {value:?}", client.process));
                 let seen = value.map_or(Value::Absent, Value::Integer);
-                let extras = Extras { version, is_final, ..Extras::default() };
+                let extras = Extras { version, is_final, ..outages.extras() };
                 self.recorder.ok(client.process, nanos(host), read(seen), extras)?;
                 Ok(Some(value))
             }
@@ -119,7 +135,7 @@ impl Shared {
             self.recorder.invoke(process, nanos(host), read, extras)?;
             readers.push((at, process, key));
         }
-        let sent = host.now();
+        let (sent, outages) = (host.now(), Outages::now());
         let page = match keyspace.scan(Scan::span(&start, &end)).await {
             Ok(answer) => answer.value,
             Err(error) => {
@@ -148,7 +164,7 @@ impl Shared {
             host.log(&format!("{process} has scanned {key} = {value:?}"));
             let version = row.and_then(|row| version(&row.version));
             let value = value.map_or(Value::Absent, Value::Integer);
-            let extras = Extras { version, ..Extras::default() };
+            let extras = Extras { version, ..outages.extras() };
             self.recorder.ok(process, nanos(host), vec![MicroOp::Read { key, value }], extras)?;
         }
         Ok(())
@@ -189,7 +205,7 @@ impl Shared {
                 if is_log(level) {
                     self.freshness.written(at, host.now(), &answer.value);
                 }
-                self.wrote(host, client, at, "has written", write, &answer.value)
+                self.wrote(host, client, at, write, &answer.value, Extras::default())
             }
             Err(error) => self.failed(host, client, &error),
         }
@@ -216,7 +232,7 @@ impl Shared {
                 if is_log(level) {
                     self.freshness.deleted(at, host.now(), &answer.value);
                 }
-                self.wrote(host, client, at, "has deleted", delete, &answer.value)
+                self.wrote(host, client, at, delete, &answer.value, Extras::default())
             }
             Err(error) => {
                 let result = self.failed(host, client, &error)?;
@@ -246,12 +262,13 @@ impl Shared {
         self.recorder.invoke(client.process, nanos(host), compare.clone(), extras)?;
         let encode = |value| self.workload.encode(value);
         let condition = from.map_or(Expected::Absent, |from| Expected::Value(encode(from).into()));
+        let outages = Outages::now();
         let answer = keyspace.compare_and_set(&key, condition, Some(encode(to).into())).await;
         match answer.map(|answer| answer.value) {
             Ok(CasOutcome::Applied { version: written }) => {
                 host.acknowledged(&written);
                 self.freshness.written(at, host.now(), &written);
-                self.wrote(host, client, at, "has set", compare, &written)
+                self.wrote(host, client, at, compare, &written, outages.extras())
             }
             Ok(CasOutcome::Mismatch { found }) => {
                 let version = found.as_ref().and_then(version);
@@ -270,14 +287,14 @@ impl Shared {
         host: &ClientHost,
         client: &Client,
         at: u32,
-        what: &str,
         write: Vec<MicroOp>,
         written: &WriteTime,
+        extras: Extras,
     ) -> Result<OpOutcome> {
-        let extras = Extras { version: version(written), ..Extras::default() };
+        let extras = Extras { version: version(written), ..extras };
         let key = self.workload.key(at);
         host.wrote(client.seen, written);
-        host.log(&format!("{} {what} {key} at {:?}", client.process, extras.version));
+        host.log(&format!("{} has changed {key} at {:?}", client.process, extras.version));
         self.record_written(at, client);
         self.recorder.ok(client.process, nanos(host), write, extras)?;
         Ok(OpOutcome::Ok)
