@@ -1,13 +1,18 @@
-//! The lines of the access log for bulk reads and deletions, at a log level that hides all other information.
+//! The lines of the access log, at a log level that hides all other information.
 
 use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use latitude_client::{Level, Operation};
+use latitude_client::{Credentials, Level, Operation, wire};
+use latitude_rpc::net;
 use latitude_tests::eventually;
 use latitude_tests::fixture::TIMEOUT;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
+use crate::calls::Node;
 use crate::users::{Secured, keyspace};
 
 const FLAGS: [&str; 4] = ["--log-level", "warn", "--log-format", "json"];
@@ -96,6 +101,28 @@ async fn only_a_level_that_names_the_access_log_ends_it() -> Result<()> {
     let log = fs::read_to_string(node.log())?;
     let logged = ["at-start", "at-off", "unseen", "again", "ordinary-key"];
     ensure!(logged.map(|word| log.contains(word)) == [true, true, false, true, false], "{log}");
+    it.fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_password_is_logged_although_its_client_does_not_wait() -> Result<()> {
+    let it = Secured::start_in("audit-guess", &["eu"], &FLAGS).await?;
+    let channel = net::channel(Arc::new(it.tls(None)?), &it.address(0), TIMEOUT)?;
+    let mut guesses = 0;
+    eventually("a cancelled guess is in the log", async || {
+        guesses += 1;
+        let user = format!("eve{guesses}");
+        let guess = Credentials::Password { user, password: "wrong".into() };
+        let mut request = tonic::Request::new(wire::HelloRequest::default());
+        request.metadata_mut().insert("authorization", guess.to_header().parse()?);
+        // The hash takes longer.
+        drop(timeout(Duration::from_millis(5), Node::new(channel.clone()).hello(request)).await);
+        let log = fs::read_to_string(it.fixture.cluster().node(0).log())?;
+        ensure!(log.contains(r#""user":"eve"#), "{log}");
+        Ok(())
+    })
+    .await?;
     it.fixture.passed();
     Ok(())
 }

@@ -43,10 +43,10 @@ pub(crate) fn change(principal: &Principal, request: &impl Debug) {
 }
 
 /// Logs a wrong password. Failed logins are rate-limited, so this needs no throttle.
-pub(crate) fn wrong_password(principal: &Principal) {
+pub(crate) fn wrong_password(user: &str, from: &str) {
     // The client chooses the name, so truncate it.
-    let user = &principal.name()[..principal.name().floor_char_boundary(64)];
-    tracing::info!(target: TARGET, user, from = principal.from(), allowed = false, outcome = Reason::Unauthenticated.name());
+    let user = &user[..user.floor_char_boundary(64)];
+    tracing::info!(target: TARGET, user, from, allowed = false, outcome = Reason::Unauthenticated.name());
 }
 
 /// Logs a command on data.

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};
 
+use crate::auth::access_log;
 use crate::host::ports::Secrets;
 use crate::host::tasks::spawn_detached;
 
@@ -92,8 +93,8 @@ impl Logins {
         hash.ok_or_else(|| Error::new(Reason::Internal, "the password could not be hashed"))
     }
 
-    /// Whether the password is right. A repeated wrong one is an error instead of `false`: its rate is not limited, so
-    /// it must not be logged each time.
+    /// Whether the password is right. A wrong one is logged. A repeated wrong one is an error instead of `false`, and is
+    /// not logged again, because its rate is not limited.
     pub(crate) async fn check(
         &self,
         attempt: Attempt,
@@ -112,7 +113,7 @@ impl Logins {
         let turn = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checker).lock_owned()).await;
         let mut checker = turn.map_err(|_| busy())?;
         // Use a separate task, so that cancelling the call neither releases the lock nor avoids the failure
-        // count.
+        // count and the access log.
         let checked =
             spawn_detached(
                 "password check",
@@ -159,6 +160,7 @@ impl Checker {
         if is_right {
             self.accepted.insert(user, fingerprint);
         } else {
+            access_log::wrong_password(&user, &from);
             if self.rejected.len() == REJECTED_MAX {
                 self.rejected.pop_front();
             }

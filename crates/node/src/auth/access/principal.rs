@@ -8,8 +8,8 @@ use latitude_rpc::net::Identity;
 use latitude_types::{Error, Reason};
 
 use super::{expiry, has_users, users_not_loaded};
+use crate::auth::Auth;
 use crate::auth::login::{Attempt, Remembered, token_hash, wrong_password};
-use crate::auth::{Auth, access_log};
 
 /// The other end of a connection, in any protocol.
 pub(crate) struct Remote {
@@ -107,7 +107,6 @@ impl Principal {
                 {
                     return Ok(principal);
                 }
-                access_log::wrong_password(&principal);
                 Err(wrong_password())
             }
         }
