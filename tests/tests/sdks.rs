@@ -35,6 +35,7 @@ mod rust;
 mod slips;
 mod slots;
 mod slow_link;
+mod tls;
 mod traces;
 mod transactions;
 mod wire;
