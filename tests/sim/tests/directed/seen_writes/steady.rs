@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use latitude_client::{Client, Keyspace};
+use latitude_client::{Client, Keyspace, Session};
 use latitude_sim::workload::KEYSPACE;
 
 use super::*;
@@ -55,6 +55,27 @@ fn strict(client: &Client) -> Keyspace {
 async fn near_all_nodes(script: &Script) {
     let client = script.host.name().clone();
     script.on(move |cluster| cluster.place_near_all_nodes(&client)).await;
+}
+
+#[test]
+fn a_transaction_commits_beside_steady_local_writes() {
+    play(regions(21), registers(), async |script| {
+        near_all_nodes(script).await;
+        let clients = [1, 2, 3].map(|node| script.host.client_behind(node));
+        let session_at = |node: usize| strict(&clients[node - 1]).with_session(Session::new());
+        for (writer, node) in [(1, 1), (2, 2), (3, 1)] {
+            let (writer, keys) = (session_at(writer), session_at(node));
+            let reports = async {
+                for (read, written) in [(&["b"][..], "d"), (&["b", "c"], "b"), (&["b", "x"], "y")] {
+                    let runs = report(&keys, read, written).await?;
+                    ensure!((2..=RUNS_MAX).contains(&runs), "{read:?} took {runs} runs at n{node}");
+                }
+                Ok(())
+            };
+            beside_writes(&writer, reports).await?;
+        }
+        Ok(())
+    });
 }
 
 #[test]
