@@ -94,6 +94,11 @@ impl ClosedTimes {
         self.ahead.iter().copied().find(|closed| closed.at > applied)
     }
 
+    /// The first closed timestamp at or above `time` that the last call of [`Self::reached`] could not use yet.
+    pub fn first_covering(&self, time: Timestamp) -> Option<Closed> {
+        self.ahead.iter().copied().find(|closed| closed.time >= time)
+    }
+
     /// The largest closed timestamp that a replica which has applied up to `applied` has reached.
     pub fn reached(&mut self, applied: AppliedPosition) -> Option<Closed> {
         let count = self.ahead.partition_point(|closed| closed.at <= applied);

@@ -58,6 +58,8 @@ fn moments() {
         let session = Token::decode(&sealed(&body)).expect("the seed is a token");
         let mut moment = Moment::strict(&session, KeyspaceId(16), session.clock());
         (1..200).for_each(|range| moment.list(RangeId(range), Timestamp::from_ms(91_000_000)));
+        moment.set_cut(moment.time(), [KeyspaceId(16)].into(), [NodeId(2)].into());
+        moment.confirm(RangeId(3));
         moment.encode().expect("the ranges fit")
     };
     fuzz(seeds().into_iter().map(seed), |bytes| {

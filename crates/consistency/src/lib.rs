@@ -36,5 +36,6 @@ pub use lease::{ClockReading, Grant, LeaseRule, lease_usable, silence_after_star
 pub use level::{KeyspaceLevels, Operation, Plan, Route, plan};
 pub use rounds::{Completed, NextRound, ROUND_SPACING_MIN, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds};
 pub use serving::{ReplicaState, SequentialRead};
-pub use token::moment::Moment;
+pub use token::moment::cut::Cut;
+pub use token::moment::{Caller, Moment};
 pub use token::{TOKEN_LEN_MAX, Token};

@@ -53,6 +53,7 @@ use tokio::time::Instant;
 use self::commit::{Transactions, monitor};
 use self::expiry::Expirer;
 use self::meters::Meters;
+use self::read::cut::Cuts;
 use self::read::past::UsedRanges;
 use self::watch::keeper::{self, DeltaSignals};
 use self::watch::shared::SharedWatches;
@@ -96,6 +97,7 @@ pub(crate) struct Kv {
     large_writes: Arc<Turns>,
     /// One permit for each transaction whose spans may be walked at a time.
     walks: Arc<Semaphore>,
+    cuts: Arc<Cuts>,
     used_ranges: Arc<UsedRanges>,
 }
 
@@ -114,6 +116,7 @@ impl Kv {
             claims: Arc::default(),
             expirer: Arc::default(),
             consumers: Arc::default(),
+            cuts: Arc::default(),
             delta_signals: Arc::default(),
             watches: Arc::default(),
             queries: Arc::default(),

@@ -13,6 +13,7 @@ pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
 pub(crate) mod distant;
 mod floors;
+pub(crate) mod gate;
 pub(crate) mod handle;
 pub(crate) mod holds;
 pub(crate) mod idle;
@@ -42,6 +43,7 @@ use tokio::sync::Notify;
 
 use self::changes::Changes;
 use self::floors::MetFloors;
+use self::gate::Gates;
 use self::handle::Replica;
 use self::prompt_commits::PromptCommits;
 use self::proposer::EntryBudget;
@@ -79,6 +81,7 @@ pub(crate) struct Replicas {
     pub(crate) holds: Mutex<holds::Holds>,
     pub(crate) prompt_commits: Arc<PromptCommits>,
     entry_budget: Arc<EntryBudget>,
+    pub(crate) gates: Gates,
     /// The last reply with rows of the directory.
     served_directory: catalog_sync::LastReply,
     open: RwLock<BTreeMap<RangeId, Replica>>,
@@ -111,6 +114,7 @@ impl Replicas {
             holds: Mutex::default(),
             prompt_commits: Arc::default(),
             entry_budget: Arc::new(entry_budget),
+            gates: Gates::default(),
             served_directory: Default::default(),
             open: RwLock::default(),
             opened: AtomicU64::new(0),

@@ -138,6 +138,24 @@ bugs! {
     MarkIgnored = "mark-ignored",
     /// A read of several ranges returns their rows without checking that they stand at one moment.
     MomentUnchecked = "moment-unchecked",
+    /// A node reports its clock for a cut, and goes on proposing as if there were none.
+    CutWithoutPause = "cut-without-pause",
+    /// The time of a cut is the driver's clock before it asks the other nodes.
+    CutAtDriversClock = "cut-at-drivers-clock",
+    /// A cut names a node that has proposed after its pause timed out.
+    BrokenPauseNamed = "broken-pause-named",
+    /// A read shares a cut that began before it arrived.
+    EarlierCutShared = "earlier-cut-shared",
+    /// A range is in a cut although its leader was elected after it.
+    LaterLeaderInCut = "later-leader-in-cut",
+    /// A range is in a cut although no quorum has confirmed its leader since.
+    CutWithoutQuorum = "cut-without-quorum",
+    /// A strict get does not wait for the entries that were proposed before a cut.
+    GetIgnoresCut = "get-ignores-cut",
+    /// A read at a moment does not wait for the locks from before that moment.
+    EarlierLockIgnored = "earlier-lock-ignored",
+    /// A read accepts a key that was locked at its cut, whatever the transaction's other ranges are.
+    TransactionOutsideCut = "transaction-outside-cut",
     /// A read of several ranges takes a key whose tombstone was dropped for one that was never written.
     DroppedTombstoneIgnored = "dropped-tombstone-ignored",
 }

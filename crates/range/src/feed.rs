@@ -63,9 +63,7 @@ impl Reader<'_> {
             && !InjectedBug::ResetIgnored.is_on();
         let mark = mark.filter(|_| !is_reset);
         // A key without a row may have been deleted as late as this.
-        if !InjectedBug::DroppedTombstoneIgnored.is_on() {
-            page.last_change = page.last_change.max(meta.gc_commit_ts);
-        }
+        page.last_change = page.last_change.max(meta.gc_commit_ts);
         page.deps.join(&meta.gc_deps);
         let mut scanned = span.clone();
         for found in self.rows_of(span) {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use latitude_types::{Key, Timestamp};
 
+use crate::finishes::Finishes;
 use crate::meta::RangeMeta;
 use crate::result::ApplyError;
 use crate::row::{FINISHED, ValueRow};
@@ -42,6 +43,8 @@ impl Replaced {
 /// The replaced rows of a range. They are numbered in log order.
 #[derive(Debug, Default)]
 pub struct History {
+    /// The transactions that have replaced rows.
+    pub finishes: Finishes,
     /// Each row, with the number of its key's previous one.
     rows: VecDeque<(Replaced, Option<u64>)>,
     /// The number of the first row.
@@ -54,7 +57,7 @@ pub struct History {
 impl History {
     /// The approximate memory of the rows, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.finishes.bytes()
     }
 
     /// Appends the rows that the next entries replace.

@@ -24,7 +24,7 @@
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `lives`, `touch`, `lock` |
-//! | reads and watches | `reader`, `decoder`, `query`, `history`, `changes`, `feed`, `position` |
+//! | reads and watches | `reader`, `decoder`, `query`, `history`, `finishes`, `changes`, `feed`, `position` |
 //! | garbage collection | `garbage`, `sweep`, `sweep_cursor` |
 //! | the size limit of a keyspace | `growth` |
 //! | copying and comparing replicas | `image`, `audit` |
@@ -41,6 +41,7 @@ mod entry;
 mod expiry;
 mod extension;
 mod feed;
+mod finishes;
 mod fold;
 #[cfg(test)]
 mod fuzz;
@@ -97,6 +98,7 @@ pub use entry::{
 pub use expiry::{EXPIRE_KEYS_MAX, HIDDEN_HINT};
 pub use extension::Extension;
 pub use feed::ChangePage;
+pub use finishes::{Finish, Finishes};
 pub use fold::{FoldCursor, capped, has_folded};
 pub use garbage::{Garbage, GarbageRow};
 pub use growth::{Prospect, counted_bytes};

@@ -102,6 +102,7 @@ impl Record {
             commit_ts: CommitTimestamp { time: version.time, node },
             ordinal: version.sequence as u32,
         };
+        staged.note_finish(self, commit_ts.time);
         let context = MergeContext::new(meta, commit_ts, FINISHED);
         context.write_all(&self.id, &self.writes, decided, &self.deps, staged)
     }

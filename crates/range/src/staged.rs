@@ -11,8 +11,10 @@ use latitude_storage::{Batch, Column, Result, View};
 use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Key, Timestamp};
 
 use crate::changes::{Cause, Change, Recording};
+use crate::finishes::Finish;
 use crate::history::Replaced;
 use crate::open_rows::{OpenRow, OpenRows};
+use crate::record::Record;
 use crate::result::ApplyError;
 use crate::row::ValueRow;
 use crate::version_bounds::VersionBounds;
@@ -45,6 +47,8 @@ pub struct Staged<'a> {
     replaced: Vec<Replaced>,
     /// The bytes that `replaced` may still gain. Zero if the range keeps no history.
     replaced_room: usize,
+    /// `None` if the range keeps no history.
+    finishes: Option<Vec<Finish>>,
     floors: Floors,
 }
 
@@ -67,6 +71,7 @@ impl<'a> Staged<'a> {
             recording: None,
             replaced: Vec::new(),
             replaced_room: 0,
+            finishes: None,
             floors: Floors::default(),
         }
     }
@@ -103,7 +108,20 @@ impl<'a> Staged<'a> {
 
     /// Keeps the rows that changes replace for [`Self::take_replaced`], if `has_history`.
     pub fn keeping_replaced(self, has_history: bool) -> Self {
-        Self { replaced_room: if has_history { REPLACED_BYTES_MAX } else { 0 }, ..self }
+        let replaced_room = if has_history { REPLACED_BYTES_MAX } else { 0 };
+        Self { replaced_room, finishes: has_history.then(Vec::new), ..self }
+    }
+
+    /// Notes that the entry with this time commits a transaction, if the range keeps a history.
+    pub(crate) fn note_finish(&mut self, record: &Record, time: Timestamp) {
+        if let Some(finishes) = self.finishes.as_mut().filter(|_| !record.writes.is_empty()) {
+            finishes.push(Finish::new(record, time));
+        }
+    }
+
+    /// All transactions that were committed by a Finish, or `None` if they were not noted.
+    pub fn take_finishes(&mut self) -> Option<Vec<Finish>> {
+        self.finishes.take()
     }
 
     /// Keeps a key's row before `successor` is written. A history may have gaps, so an unreadable row is left out.

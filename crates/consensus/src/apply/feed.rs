@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use latitude_range::{Change, ChangeBuffer, History, RangeMeta, Replaced};
+use latitude_range::{Change, ChangeBuffer, Finish, History, RangeMeta, Replaced};
 use latitude_types::{Key, KeySpan, RangeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -60,6 +60,8 @@ struct State {
     history_lease: u8,
     /// The ticks for which the range counts as watched on this node.
     watched: u8,
+    /// No later entry has folded a local write.
+    last_fold: Timestamp,
     /// Entries are being applied without a recording.
     has_gap: bool,
     /// The number of calls of [`Feed::signal`].
@@ -259,6 +261,26 @@ impl Feed {
         }
     }
 
+    /// Adds the transactions that the entries up to `to` have committed. Call it like [`Self::add_replaced`].
+    pub(crate) fn add_finishes(&self, finishes: Option<Vec<Finish>>, to: Timestamp) {
+        let Some(finishes) = finishes else { return };
+        let mut state = self.state.lock();
+        if state.history_lease > 0 {
+            let from = state.buffer.to();
+            self.edit_history(&mut state, |history| history.finishes.append(from, finishes, to));
+        }
+    }
+
+    /// See [`Finishes::open_at`](latitude_range::Finishes::open_at).
+    pub fn open_at(&self, time: Timestamp, applied: Timestamp) -> Option<Vec<Arc<Finish>>> {
+        self.state.lock().history.finishes.open_at(time, applied)
+    }
+
+    /// A time after which no published entry has folded a local write.
+    pub fn last_fold(&self) -> Timestamp {
+        self.state.lock().last_fold
+    }
+
     /// Reads the buffer, briefly: apply waits meanwhile. `None` if the replica has stopped.
     pub fn read<T>(&self, read: impl FnOnce(FeedView<'_>) -> T) -> Option<T> {
         let state = self.state.lock();
@@ -302,6 +324,9 @@ impl Feed {
     pub(crate) fn publish(&self, meta: Arc<RangeMeta>, changes: Option<Vec<Arc<Change>>>) {
         let to = meta.last_commit_ts.time;
         let mut state = self.state.lock();
+        if state.meta.as_ref().is_none_or(|before| before.origins != meta.origins) {
+            state.last_fold = to;
+        }
         let is_same_span = state.meta.as_ref().is_some_and(|before| before.epoch == meta.epoch);
         (state.meta, state.has_gap) = (Some(meta), false);
         let changes = changes.filter(|_| state.lease > 0);

@@ -1,14 +1,21 @@
-//! The moment of a function that only reads. Its client sends it with each read, so that nodes keep no state.
+//! The moment of a read of several ranges. A function's client sends it with each read, so that nodes keep no state.
 //!
 //! ```text
-//!   version │ length, token │ time │ due by │ flags │ last keyspace │ listed ranges
+//!   version │ length, token │ time │ due by │ flags │ last keyspace │ cut, in version 2 │ listed ranges
 //! ```
 
-use latitude_types::{Error, KeyspaceId, Level, RangeId, Reason, Timestamp};
+pub(crate) mod cut;
 
+use std::collections::BTreeSet;
+
+use latitude_types::{Error, KeyspaceId, Level, NodeId, RangeId, Reason, Timestamp};
+
+use self::cut::Cut;
 use super::{Reader, Token, Writer};
 
 const VERSION: u8 = 1;
+/// Nodes below feature level 10 reject it.
+const VERSION_WITH_CUT: u8 = 2;
 /// The most ranges that a moment lists.
 const RANGES_MAX: usize = 1024;
 
@@ -27,6 +34,21 @@ pub struct Moment {
     pub last_keyspace: KeyspaceId,
     /// Whether a node has sent the moment with a read of one range.
     pub is_for_one_range: bool,
+    /// Only the read of one range carries it.
+    pub caller: Caller,
+    /// Where `time` comes from, at strict.
+    cut: Option<Cut>,
+}
+
+/// What the read of one range belongs to. A node of 0.6.0 takes each for a function.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Caller {
+    /// A function, whose later reads are unknown.
+    Function = 1,
+    /// A single request. Its moment need only be as late as its rows.
+    Request = 2,
+    /// A single request that reads no other range.
+    RequestOfOneRange = 3,
 }
 
 impl Moment {
@@ -41,6 +63,8 @@ impl Moment {
             level: Level::Sequential,
             last_keyspace,
             is_for_one_range: false,
+            caller: Caller::Function,
+            cut: None,
         }
     }
 
@@ -108,10 +132,66 @@ impl Moment {
             self.listed.extend(&other.listed);
             normalize(&mut self.listed);
         }
+        if let Some((cut, other)) = self.cut.as_mut().zip(other.cut.as_ref()) {
+            cut.join(other);
+        }
         self.raise(other.time);
     }
 
+    /// A copy for the read of one range. It omits a long list, so that a request can read any number of ranges.
+    pub fn for_range(&self, range: RangeId) -> Self {
+        let mut moment = Self { is_for_one_range: true, ..self.clone() };
+        if self.caller != Caller::Function && self.listed.len() > RANGES_MAX / 4 {
+            moment.listed.retain(|listed| *listed == range);
+        }
+        moment
+    }
+
+    /// The cut, which holds for the time unless the moment [needs another](Self::needs_cut).
+    pub fn cut(&self) -> Option<&Cut> {
+        self.cut.as_ref()
+    }
+
+    /// Whether the moment must get a new cut before the next read.
+    pub fn needs_cut(&self) -> bool {
+        self.cut.as_ref().is_some_and(|cut| cut.is_outdated)
+    }
+
+    /// Moves the moment to a new cut, which these nodes have made in these keyspaces.
+    pub fn set_cut(
+        &mut self,
+        time: Timestamp,
+        keyspaces: BTreeSet<KeyspaceId>,
+        nodes: BTreeSet<NodeId>,
+    ) {
+        let is_renewed = self.cut.take().is_some_and(|cut| !cut.keyspaces.is_empty());
+        self.raise(time);
+        let is_outdated = time < self.time;
+        self.cut = Some(Cut { keyspaces, nodes, is_renewed, is_outdated, ..Cut::default() });
+    }
+
+    /// Records that the reads need a new cut. The time changes, as after each failed read.
+    pub fn require_cut(&mut self) {
+        if !self.cut.get_or_insert_default().is_outdated {
+            self.raise(self.time.next());
+        }
+    }
+
+    /// Like [`Self::require_cut`], for a cut that includes the keyspace and its leader on this node.
+    pub fn require_leader(&mut self, keyspace: KeyspaceId, leader: NodeId) {
+        self.require_cut();
+        self.cut.get_or_insert_default().missing.insert((keyspace, leader));
+    }
+
+    /// Records that a range is in the cut. That only saves work, so a full list stays as it is.
+    pub fn confirm(&mut self, range: RangeId) {
+        self.cut.iter_mut().for_each(|cut| cut.confirm(range));
+    }
+
     fn raise(&mut self, time: Timestamp) {
+        if let Some(cut) = &mut self.cut {
+            cut.is_outdated |= time > self.time;
+        }
         self.time = self.time.max(time);
         self.session.observe_clock(time);
     }
@@ -130,14 +210,16 @@ impl Moment {
             return Err(Error::new(Reason::BatchTooLarge, message));
         }
         let token = self.session.encode();
-        let mut out = Writer { bytes: vec![VERSION], clock: self.session.clock };
+        let version = if self.cut.is_some() { VERSION_WITH_CUT } else { VERSION };
+        let mut out = Writer { bytes: vec![version], clock: self.session.clock };
         out.number(token.len() as u64);
         out.bytes.extend(token);
         out.time(self.time);
         out.time(self.due_by);
         out.number((self.level == Level::Strict).into());
-        out.number(self.is_for_one_range.into());
+        out.number(if self.is_for_one_range { self.caller as u64 } else { 0 });
         out.number(self.last_keyspace.0.into());
+        self.cut.iter().for_each(|cut| cut.write(&mut out));
         out.number(self.listed.len() as u64);
         self.listed.iter().for_each(|range| out.number(range.0));
         Ok(out.bytes)
@@ -162,7 +244,8 @@ fn normalize(listed: &mut Vec<RangeId>) {
 }
 
 fn read(bytes: &[u8]) -> Option<Moment> {
-    let mut reader = Reader { rest: bytes.strip_prefix(&[VERSION])?, clock: Timestamp::ZERO };
+    let [version @ (VERSION | VERSION_WITH_CUT), rest @ ..] = bytes else { return None };
+    let mut reader = Reader { rest, clock: Timestamp::ZERO };
     let token_len = usize::try_from(reader.number()?).ok()?;
     let (token, rest) = reader.rest.split_at_checked(token_len)?;
     let session = Token::decode(token).ok()?;
@@ -170,15 +253,33 @@ fn read(bytes: &[u8]) -> Option<Moment> {
     let time = reader.time()?;
     let due_by = reader.time().filter(|due_by| *due_by <= time)?;
     let level = if reader.number()? == 0 { Level::Sequential } else { Level::Strict };
-    let is_for_one_range = reader.number()? != 0;
+    let (is_for_one_range, caller) = match reader.number()? {
+        2 => (true, Caller::Request),
+        3 => (true, Caller::RequestOfOneRange),
+        other => (other != 0, Caller::Function),
+    };
     let last_keyspace = KeyspaceId(u32::try_from(reader.number()?).ok()?);
+    let cut = match *version {
+        VERSION => None,
+        _ => Some(Cut::read(&mut reader).filter(|_| level == Level::Strict)?),
+    };
     let count = reader.number().filter(|count| *count <= RANGES_MAX as u64)?;
     let mut listed = Vec::with_capacity(count as usize);
     for _ in 0..count {
         listed.push(RangeId(reader.number()?));
     }
     normalize(&mut listed);
-    let moment = Moment { time, due_by, session, listed, level, last_keyspace, is_for_one_range };
+    let moment = Moment {
+        time,
+        due_by,
+        session,
+        listed,
+        level,
+        last_keyspace,
+        is_for_one_range,
+        caller,
+        cut,
+    };
     reader.rest.is_empty().then_some(moment)
 }
 
@@ -225,6 +326,39 @@ mod tests {
         let moment = Moment { is_for_one_range: true, ..listing([300, 4, 17]) };
         assert_eq!(moment.encode().unwrap(), sample);
         assert_eq!(Moment::decode(&sample), Ok(moment));
+    }
+
+    fn with_cut() -> Moment {
+        let mut moment = listing([4]);
+        moment.set_cut(Timestamp::from_ms(96), [KeyspaceId(16)].into(), [1, 3].map(NodeId).into());
+        moment
+    }
+
+    #[test]
+    fn version_2_has_the_cut_before_the_list() {
+        let mut moment = Moment { caller: Caller::Request, ..with_cut() }.for_range(RangeId(4));
+        moment.confirm(RangeId(7));
+        moment.require_leader(KeyspaceId(17), NodeId(2));
+        let bytes = moment.encode().unwrap();
+        let end = [1, 2, 16, 1, 1, 16, 2, 1, 3, 1, 7, 1, 17, 2, 1, 4];
+        assert!(bytes[0] == 2 && bytes.ends_with(&end), "{bytes:?}");
+        assert_eq!(Moment::decode(&bytes), Ok(moment));
+    }
+
+    #[test]
+    fn a_cut_holds_only_for_its_own_time() {
+        let (mut moment, mut failed) = (with_cut(), with_cut());
+        moment.list(RangeId(5), moment.time());
+        moment.confirm(RangeId(5));
+        assert!(!moment.needs_cut());
+        failed.list(RangeId(6), moment.time().next());
+        moment.join(&failed);
+        assert!(moment.needs_cut());
+
+        moment.set_cut(Timestamp::from_ms(97), [KeyspaceId(16)].into(), [NodeId(1)].into());
+        let cut = moment.cut().unwrap();
+        assert!(!moment.needs_cut() && cut.is_renewed() && !cut.has(RangeId(5)));
+        assert_eq!(moment.listed(), [4, 5, 6].map(RangeId));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! `docs/reference/metrics.md` lists them all. Dashboards depend on the names.
 
 mod conflicts;
+mod cuts;
 mod elections;
 pub(crate) mod history;
 mod keyspaces;
@@ -27,6 +28,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use self::conflicts::Conflicts;
+use self::cuts::Cuts;
 use self::elections::Elections;
 use self::history::History;
 use self::keyspaces::KeyspaceRequests;
@@ -108,6 +110,7 @@ pub(crate) struct Metrics {
     pub(crate) settled_transactions: Counter,
     pub(crate) directory_sent_bytes: Counter,
     pub(crate) health_surveys: Counter,
+    pub(crate) cuts: Cuts,
     pub(crate) shedding: Shedding,
     pub(crate) traffic: Traffic,
     pub(crate) latencies: Latencies,
@@ -146,6 +149,7 @@ impl Metrics {
             settled_transactions: Counter::default(),
             directory_sent_bytes: Counter::default(),
             health_surveys: Counter::default(),
+            cuts: Cuts::default(),
             shedding: Shedding::default(),
             traffic: Traffic::new(),
             latencies: Latencies::new(),
@@ -208,6 +212,7 @@ impl Metrics {
             self.health_surveys.clone(),
         );
         self.conflicts.register(registry);
+        self.cuts.register(registry);
         self.shedding.register(registry);
         self.traffic.register(registry);
         registry.register(

@@ -9,7 +9,7 @@
 //!
 //! [`folds`](super::folds) waits for them.
 
-use latitude_consistency::Token;
+use latitude_consistency::{Caller, Token};
 use latitude_probe::InjectedBug;
 use latitude_range::{Condition, Op, Returns};
 use latitude_types::{Key, KeySpan, Level, NodeId, OperationId, OriginTimestamps, Timestamp};
@@ -199,8 +199,10 @@ impl streams::Demand for Demand<'_> {
             return poll.spans.clone();
         }
         match &request.operation {
-            // The later reads of a moment may have any key of a range that it lists.
-            _ if request.moment.is_some() => vec![KeySpan::all()],
+            // The later reads of a function may have any key of a range that its moment lists.
+            _ if request.moment.as_ref().is_some_and(|it| it.caller == Caller::Function) => {
+                vec![KeySpan::all()]
+            }
             Operation::GetMany { keys } => keys.iter().map(KeySpan::of_key).collect(),
             Operation::Write { transaction: Some(transaction), .. } => {
                 let checked = transaction.conditions.iter().map(keys_of);

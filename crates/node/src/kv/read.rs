@@ -2,11 +2,12 @@
 
 pub(super) mod ahead;
 mod causal;
+pub(crate) mod cut;
 mod follower;
 pub(crate) mod full;
 mod gaps;
 pub(super) mod locks;
-mod page;
+pub(super) mod page;
 pub(super) mod past;
 mod rewind;
 mod sequential;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_directory::{Directory, RangeRecord};
+use latitude_probe::InjectedBug;
 use latitude_range::{
     ApplyError, Change, Content, Origin, RangeMeta, Reader, ScanRequest, Unfolded, ValueRow,
     ValueType, capped,
@@ -261,7 +263,10 @@ impl Observed {
             range: meta.id,
             epoch: meta.epoch,
             // An absent key depends on the deletions whose tombstones were dropped (pitfalls 16a, B14).
-            stamps: meta.gc_commit_ts,
+            stamps: match InjectedBug::DroppedTombstoneIgnored.is_on() {
+                true => CommitTimestamp::ZERO,
+                false => meta.gc_commit_ts,
+            },
             deps: Dependencies::default(),
             hidden: Timestamp::ZERO,
         }
@@ -343,7 +348,7 @@ fn marks_of_page(
 }
 
 /// The keys of a span from the key at which its scan resumes.
-fn rest_of_span(span: &KeySpan, resume: &[u8], reverse: bool) -> Option<KeySpan> {
+pub(super) fn rest_of_span(span: &KeySpan, resume: &[u8], reverse: bool) -> Option<KeySpan> {
     match reverse {
         true => KeySpan::new(span.start(), Some(resume)),
         false => KeySpan::new(resume, span.end()),
@@ -382,7 +387,7 @@ fn apply_change(
 }
 
 /// Ends a page after this many rows. It has at most one mark.
-fn truncate_page(page: &mut v1::ScanResult, rows_max: usize, scan: &Scan) {
+pub(super) fn truncate_page(page: &mut v1::ScanResult, rows_max: usize, scan: &Scan) {
     if page.rows.len() <= rows_max {
         return;
     }

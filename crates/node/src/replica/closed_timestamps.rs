@@ -93,6 +93,12 @@ impl ClosedTimestamps {
         self.state().times.first_unreached(place(applied))
     }
 
+    /// The log position at which the replica reaches `time`, if it is known and may not be applied yet.
+    pub(crate) fn position_of(&self, time: Timestamp) -> Option<LogPosition> {
+        let AppliedPosition { term, index } = self.state().times.first_covering(time)?.at;
+        Some(LogPosition { term, index })
+    }
+
     /// Returns a closed timestamp from a request that starts after this call. Its entry may be uncommitted.
     pub(crate) async fn demand(&self) -> Result<Closed, Error> {
         self.requests.call().await

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use latitude_consensus::{LeaderToken, LogPosition, Role};
+use latitude_consistency::{AppliedPosition, Closed};
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, Generation, NodeId, RangeId, Reason, ReplicaId, Timestamp};
 
@@ -68,8 +69,29 @@ impl Replica {
         let generation = self.group.replica().generation.0;
         let voter_generation = self.distant_leader(cluster).map(|_| generation);
         let reply = cluster.peers.close(leader, self.id(), pb::CloseRequest { voter_generation });
-        let pb::Closed { term, index, time, leader_generation } =
-            reply.await.map_err(|error| Error::new(Reason::Unreachable, error.0))?;
+        let closed = reply.await.map_err(|error| Error::new(Reason::Unreachable, error.0))?;
+        self.complete_quorum(leader, closed)
+    }
+
+    /// Adds a closed timestamp from another request, which began at the node's uptime `requested_at`.
+    pub(crate) fn learn_closed(
+        &self,
+        leader: NodeId,
+        closed: pb::Closed,
+        requested_at: Duration,
+    ) -> Result<(), Error> {
+        let (LogPosition { term, index }, time) = self.complete_quorum(leader, closed)?;
+        let at = AppliedPosition { term, index };
+        self.closed_timestamps.learn(Closed { at, time, requested_at });
+        Ok(())
+    }
+
+    /// Checks this replica's vote, if the leader has counted it.
+    fn complete_quorum(
+        &self,
+        leader: NodeId,
+        pb::Closed { term, index, time, leader_generation }: pb::Closed,
+    ) -> Result<(LogPosition, Timestamp), Error> {
         if let Some(generation) = leader_generation.map(Generation) {
             // The link has merged the reply's clock, so any later vote of this replica carries the timestamp (INV-4).
             let replica = ReplicaId { node: leader, generation };

@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
 use crate::host::stages::Stage;
 use crate::replica::closed_timestamps::ClosedTimestamps;
+use crate::replica::gate::{Gate, Tenure};
 use crate::replica::idle::Inquiry;
 use crate::replica::lock_queue::LockQueue;
 use crate::replica::proposer::{Proposer, not_leader};
@@ -36,6 +37,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
     pub(crate) proposer: Proposer,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) tenure: Arc<Tenure>,
     pub(crate) lock_queue: LockQueue,
     /// Read indexes.
     pub(crate) reads: SingleFlight<u64, ReadError>,
@@ -132,35 +135,57 @@ impl Replica {
             if self.answers_at_once() {
                 return Ok(Proof::ReadIndex);
             }
-            let leased = if !self.leases.are_in_use() {
-                None
-            } else if session_ts > applied {
-                self.settled_under_lease(session_ts).await?
-            } else {
-                let index = self.leased_reads.call().await;
-                index.map_err(|error| self.read_error(error))?
+            // A read at a cut may show an entry in flight, and omit a later write that has been acknowledged. A get
+            // that follows that write must then show the entry too.
+            let may_be_in_cut = self.gate.fence() > applied.time
+                && !self.proposer.is_idle()
+                && !InjectedBug::GetIgnoresCut.is_on();
+            let in_flight = match may_be_in_cut {
+                true => Some(self.proposer.barrier().await?),
+                false => None,
             };
-            if let Some(index) = leased {
-                self.applied(index).await?;
-                return Ok(Proof::Lease);
+            let proof = self.confirm_leader(session_ts, applied).await?;
+            if let Some(barrier) = in_flight {
+                self.proposer.settled(barrier).await?;
             }
-            // An idle leader adds no entry at or below `session_ts`. Neither does a later leader, because the round
-            // carries this node's clock to a quorum. An entry that was lost with a leadership has no effect here: the
-            // whole log must be applied, and must end in the current term.
-            let is_settled = session_ts <= applied || self.proposer.is_idle();
-            if is_settled && self.group.idle_read_index().await.is_some() {
-                return Ok(Proof::ReadIndex);
-            }
-            if session_ts > applied {
-                Mark::SessionClosesTime.hit();
-                self.closes.call().await?;
-            } else {
-                let index = self.reads.call().await;
-                self.applied(index.map_err(|error| self.read_error(error))?).await?;
-            }
-            Ok(Proof::ReadIndex)
+            Ok(proof)
         }
         .boxed()
+    }
+
+    /// Proves that no other node leads, and waits for the committed entries and those up to `session_ts`.
+    async fn confirm_leader(
+        &self,
+        session_ts: CommitTimestamp,
+        applied: CommitTimestamp,
+    ) -> Result<Proof, Error> {
+        let leased = if !self.leases.are_in_use() {
+            None
+        } else if session_ts > applied {
+            self.settled_under_lease(session_ts).await?
+        } else {
+            let index = self.leased_reads.call().await;
+            index.map_err(|error| self.read_error(error))?
+        };
+        if let Some(index) = leased {
+            self.applied(index).await?;
+            return Ok(Proof::Lease);
+        }
+        // An idle leader adds no entry at or below `session_ts`. Neither does a later leader, because the round
+        // carries this node's clock to a quorum. An entry that was lost with a leadership has no effect here: the
+        // whole log must be applied, and must end in the current term.
+        let is_settled = session_ts <= applied || self.proposer.is_idle();
+        if is_settled && self.group.idle_read_index().await.is_some() {
+            return Ok(Proof::ReadIndex);
+        }
+        if session_ts > applied {
+            Mark::SessionClosesTime.hit();
+            self.closes.call().await?;
+        } else {
+            let index = self.reads.call().await;
+            self.applied(index.map_err(|error| self.read_error(error))?).await?;
+        }
+        Ok(Proof::ReadIndex)
     }
 
     /// The bugs [`InjectedBug::FollowerAnswersStrict`] and [`InjectedBug::NoReadIndex`].

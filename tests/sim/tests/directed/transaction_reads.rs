@@ -3,6 +3,7 @@
 //! The coordinator's messages to the leader of `x` are slow. So a transaction first locks only `a`, and then has
 //! finished `a` while `x` is still locked.
 
+mod cuts;
 mod moments;
 
 use std::collections::BTreeMap;

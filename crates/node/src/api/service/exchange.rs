@@ -35,7 +35,7 @@ use crate::control::{Control, health, loads, members, retirement};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
-use crate::kv::read::full;
+use crate::kv::read::{cut, full};
 use crate::kv::watch::poll;
 use crate::replica::{distant, idle};
 use crate::streams;
@@ -243,6 +243,7 @@ impl Peer {
             MessageKind::Forward => self.forward(call, body),
             MessageKind::Fetch => self.fetch(call, &body),
             MessageKind::Transaction => self.transaction(call, body),
+            MessageKind::Cut => self.cut(call, body),
             MessageKind::Page => self.page(call, body),
             MessageKind::Fold => self.fold(call, body),
             MessageKind::Survey => self.survey(call),
@@ -366,6 +367,11 @@ impl Peer {
                 Err(error) => call.failure(error),
             }
         }))
+    }
+
+    fn cut(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::InOrder(Box::pin(async move { call.success(cut::on_message(&kv, body).await) }))
     }
 
     fn page(&self, call: Call, body: Bytes) -> Reply {

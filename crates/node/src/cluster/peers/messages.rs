@@ -162,6 +162,16 @@ impl Peers {
         self.queue(pb::MessageKind::Changes, to, RangeId(0), Class::Stream, body)
     }
 
+    /// Sends a call of a cut. It is queued before the future is polled.
+    pub(crate) fn cut(
+        &self,
+        node: NodeId,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Cut, to, RangeId(0), Class::Heartbeat, body)
+    }
+
     /// Sends a call for a part of a full page.
     pub(crate) async fn page(&self, node: NodeId, body: Bytes) -> Result<Bytes, TransportError> {
         let to = ReplicaId { node, ..ReplicaId::default() };

@@ -8,7 +8,7 @@
 //! ```
 
 mod drafts;
-mod messages;
+pub(in crate::kv) mod messages;
 mod parts;
 pub(crate) mod source;
 
@@ -61,14 +61,14 @@ struct Assembly<'a> {
     choices: BTreeMap<RangeId, ReplicaChoice>,
 }
 
-/// Assembles the page of a strict or sequential scan. Boxed, so that the future of a short scan stays small.
+/// Assembles the page of a strict scan. Boxed, so that the future of a short scan stays small.
 pub(super) fn assemble<'a>(
     serving: &'a Serving<'a>,
     scan: &'a Scan,
 ) -> BoxFuture<'a, Result<Answer, Error>> {
     Box::pin(async move {
         let mut cause = "a range did not reply".to_string();
-        let Some(until) = deadline(serving, scan) else { return Err(timed_out(&cause)) };
+        let Some(until) = deadline(serving) else { return Err(timed_out(&cause)) };
         let mut assembly = Assembly {
             serving,
             scan,
@@ -91,10 +91,7 @@ pub(super) fn assemble<'a>(
 }
 
 /// The end of the assembly. `None` if the ordinary pages need all the time.
-fn deadline(serving: &Serving<'_>, scan: &Scan) -> Option<Instant> {
-    if scan.is_snapshot() {
-        return Some(serving.give_up_at());
-    }
+fn deadline(serving: &Serving<'_>) -> Option<Instant> {
     let (now, peers) = (Instant::now(), &serving.kv.cluster.peers);
     let share = serving.give_up_at().saturating_duration_since(now) / 3;
     (share >= FULL_PAGE_TIME_MIN.duration(peers))
@@ -135,7 +132,7 @@ impl<'a> Assembly<'a> {
             self.confirm(parts, 0..parts.len(), is_fresh, &[]).await?;
             rounds += 1;
             // Without locks of its own, a read of busy ranges cannot have both whole transactions and the scan order.
-            let keeps_order = !self.scan.is_snapshot() && !parts.have_met_a_transaction();
+            let keeps_order = !parts.have_met_a_transaction();
             match parts.verdict(rounds, keeps_order) {
                 Verdict::Snapshot => return Ok(true),
                 // Only the proof of the order needs the writes after the first round.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   read the first range ─┬─ it fills the page ───────────────────────────────┬─▶ filter or aggregate
-//!                         ├─ a full page or a snapshot: assemble it (full.rs) ┤
+//!                         ├─ a snapshot: read it at a moment ──────────────────┤
+//!                         ├─ a full page: assemble it (full.rs) ───────────────┤
 //!                         └─ otherwise, or if a full page fails: read ahead ──┘
 //! ```
 
@@ -11,11 +12,13 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, Level, Reason};
 
 use super::{Observed, full, read_scan};
+use crate::kv::at_moment::single::{self, Shown};
 use crate::kv::request::{Paging, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
+use crate::replica::closed_timestamps::gone;
 
 /// A scan of at most this many rows usually ends in its first range, so it does no work in advance.
-pub(super) const SHORT_ROWS_MAX: usize = 100;
+pub(in crate::kv) const SHORT_ROWS_MAX: usize = 100;
 
 impl Serving<'_> {
     /// Serves one page of a scan or a query.
@@ -51,7 +54,7 @@ impl Serving<'_> {
             }
             let assembled = match assembled {
                 Some(assembled) => assembled,
-                None => full::assemble(self, scan).await,
+                None => Box::pin(self.assemble(scan)).await,
             };
             match assembled {
                 Err(error) if !scan.is_snapshot() => tracing::debug!(%error, "no full page"),
@@ -62,6 +65,33 @@ impl Serving<'_> {
             Box::pin(self.read_ahead(&mut answer)).await;
         }
         Ok(answer)
+    }
+
+    /// Reads a full page or a snapshot from all its ranges.
+    async fn assemble(&self, scan: &Scan) -> Result<Answer, Error> {
+        if !scan.is_snapshot() {
+            return full::assemble(self, scan).await;
+        }
+        let Self { kv, handle, request, started } = *self;
+        let directory = kv.cluster.catalog.current();
+        let keyspace = directory.keyspaces().find(|record| record.id == handle.record.keyspace);
+        let (command, keyspace) = (v1::Command::default(), keyspace.ok_or_else(gone)?);
+        let Shown { result, time, observed, receipt: first } =
+            single::read(kv, &command, Box::new(request.clone()), keyspace, self.give_up_at())
+                .await?;
+
+        let (mut session, mut receipt) = (self.session(), self.receipt());
+        if let Some(session) = &mut session {
+            session.join(&observed)?;
+        }
+        if self.wants_full_receipt() {
+            (receipt.log, receipt.proof, receipt.capped) = (first.log, first.proof, first.capped);
+            receipt.as_of = time.0;
+            receipt.staleness_ms = self.needs_open_transactions().then_some(0);
+            receipt.covers_session = true;
+            receipt.server_us = started.elapsed().as_micros() as u64;
+        }
+        Ok(Answer { result, receipt, session, extent: None, moment: None })
     }
 
     /// Starts on the following ranges while the first one waits for another region. Returns the full page, if it has
@@ -82,7 +112,7 @@ impl Serving<'_> {
             return None;
         }
         if is_full {
-            return Some(full::assemble(self, scan).await);
+            return Some(Box::pin(self.assemble(scan)).await);
         }
         self.close_ahead().await;
         None

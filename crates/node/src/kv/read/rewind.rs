@@ -1,22 +1,26 @@
 //! Reads one range at a moment, from any replica. See `docs/internals/moments.md`.
 //!
 //! ```text
-//!   keep replaced rows ─▶ catch up, unless listed ─▶ reach the moment ─▶ rewind a snapshot
+//!   keep replaced rows ─▶ confirm the cut, or catch up ─▶ reach the moment ─▶ rewind a snapshot
 //!        ─┬─ a row is missing ─────────────▶ raise the moment: run again
 //!         ├─ a key has an earlier lock ────▶ wait, and rewind a new snapshot
 //!         ├─ a register is due ─▶ remove it ─▶ raise the moment: run again
+//!         ├─ the range or an open transaction is outside the cut ─▶ run again
 //!         └─ result
 //! ```
+
+mod newest;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use latitude_consistency::{Moment, Token};
+use latitude_consistency::{Caller, Moment, Token};
+use latitude_probe::InjectedBug;
 use latitude_range::{Cause, Change, EXPIRE_KEYS_MAX, Reader, Refusal, Rewind, ValueRow};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Error, Key, KeySpan, Level, Outcome, RangeId, Reason, Timestamp,
+    CommitTimestamp, Error, Key, KeySpan, Level, NodeId, Outcome, RangeId, Reason, Timestamp,
 };
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
@@ -24,13 +28,14 @@ use tokio::time::{Instant, timeout_at};
 use super::full::source::{applied_up_to, behind, last_entry};
 use super::locks::{self, oldest_lock};
 use super::page::SHORT_ROWS_MAX;
-use super::{Observed, marks_of_page, read_scan, span_of_page};
+use super::{Observed, capped_to_wire, marks_of_page, read_scan, span_of_page};
 use crate::kv::at_moment::empty_result;
 use crate::kv::disk::Pass;
 use crate::kv::get_many::check_size;
 use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{expiry, quorum, values};
+use crate::replica::closed_timestamps::gone;
 use crate::replica::proposer::not_leader;
 
 /// The rows of one snapshot at a moment.
@@ -42,6 +47,17 @@ struct Rows {
     expiries: Vec<(Bytes, u64)>,
     observed: Observed,
     has_met_finish: bool,
+    /// The snapshot's last entry.
+    applied: Timestamp,
+}
+
+/// The result of preparing a range.
+#[derive(Clone, Copy)]
+enum Prepared {
+    /// By this time, the range has all writes that the reads must include.
+    Needs(Timestamp),
+    /// The cut lacks this leader of the range.
+    Outside(NodeId),
 }
 
 enum Rewound {
@@ -56,27 +72,25 @@ impl Serving<'_> {
         Box::pin(async move {
             let sent = self.request.moment.as_deref().expect("the request has a moment");
             let (range, mut moment) = (self.handle.id(), sent.clone());
+            if sent.level() == Level::Sequential
+                && sent.caller != Caller::Function
+                && !sent.is_listed(range)
+            {
+                return Box::pin(self.read_newest(moment)).await;
+            }
             let looks_ahead = self.saves_round_trips(sent);
             let ahead =
                 async { Ok(if looks_ahead { self.prepare_ahead(sent).await } else { Vec::new() }) };
-            let (needed, mut ahead) = futures::future::try_join(self.prepare(sent), ahead).await?;
-            match sent.listed().is_empty() {
-                // No result depends on the time yet.
-                true => moment.list(range, needed),
-                false => moment.list_if_covered(range, needed),
-            }
-            let rows = match Box::pin(self.rows_at(&moment)).await? {
-                Rewound::Rows(rows) => Some(*rows),
-                Rewound::Later(time) => {
-                    moment.list(range, time.max(needed));
-                    None
-                }
-            };
+            let (prepared, mut ahead) = futures::future::try_join(self.enter(sent), ahead).await?;
+            let rows = Box::pin(self.read_prepared(&mut moment, prepared)).await?;
             // The following ranges share this run, instead of costing one each.
             if rows.is_none() && !looks_ahead && !sent.is_listed(range) {
                 ahead = Box::pin(self.prepare_ahead(sent)).await;
             }
-            for (following, needed) in ahead {
+            for (following, prepared) in ahead {
+                // The scan may end before such a range, so it must not widen the cut.
+                let Prepared::Needs(needed) = prepared else { continue };
+                moment.confirm(following);
                 match rows {
                     Some(_) => moment.list_if_covered(following, needed),
                     None => moment.list(following, needed),
@@ -86,17 +100,71 @@ impl Serving<'_> {
         })
     }
 
+    /// Reads the rows. Without a result, it has changed the moment for the next run.
+    async fn read_prepared(
+        &self,
+        moment: &mut Moment,
+        prepared: Prepared,
+    ) -> Result<Option<Rows>, Error> {
+        let range = self.handle.id();
+        let needed = match prepared {
+            Prepared::Needs(needed) => needed,
+            Prepared::Outside(leader) => {
+                moment.require_leader(self.handle.record.keyspace, leader);
+                return Ok(None);
+            }
+        };
+        moment.confirm(range);
+        // A single request has no later read, so a later fold need not cost it another cut.
+        let is_single_cut = moment.cut().is_some() && moment.caller != Caller::Function;
+        match moment.listed().is_empty() && !is_single_cut {
+            // No result depends on the time yet.
+            true => moment.list(range, needed),
+            false => moment.list_if_covered(range, needed),
+        }
+        if moment.needs_cut() {
+            return Ok(None);
+        }
+        let rows = match self.rows_at(moment).await? {
+            Rewound::Rows(rows) => *rows,
+            Rewound::Later(time) => {
+                moment.list(range, time.max(needed));
+                return Ok(None);
+            }
+        };
+        if rows.has_met_finish {
+            Box::pin(self.check_open_transactions(moment, &rows.spans, rows.applied)).await;
+        }
+        Ok(Some(rows).filter(|_| !moment.needs_cut()))
+    }
+
+    /// Prepares the range, unless it is outside the moment's cut.
+    async fn enter(&self, moment: &Moment) -> Result<Prepared, Error> {
+        self.handle.group.feed().keep_history();
+        match Box::pin(self.outside_cut(moment)).await? {
+            Some(leader) => Ok(Prepared::Outside(leader)),
+            None => self.prepare(moment).await.map(Prepared::Needs),
+        }
+    }
+
     /// Brings the replica up to the moment. Returns a time by which it has all writes that the reads must include.
-    fn prepare<'a>(&'a self, moment: &'a Moment) -> BoxFuture<'a, Result<Timestamp, Error>> {
+    pub(super) fn prepare<'a>(
+        &'a self,
+        moment: &'a Moment,
+    ) -> BoxFuture<'a, Result<Timestamp, Error>> {
         Box::pin(async move {
             let handle = self.handle;
             // This comes first, so that the history has the rows of any time that the read may choose.
-            handle.group.feed().keep_history();
-            let (is_listed, reads_past) = (moment.is_listed(handle.id()), self.enter_past(moment));
+            // A history slows the range's writes, and a request of one range rarely needs it.
+            let is_listed = moment.is_listed(handle.id());
+            if is_listed || moment.caller != Caller::RequestOfOneRange {
+                handle.group.feed().keep_history();
+            }
+            let reads_past = moment.caller == Caller::Function && self.enter_past(moment);
             if moment.level() == Level::Sequential {
                 handle.closed_timestamps.record_read();
                 handle.group.wake();
-            } else if !is_listed {
+            } else if !is_listed && moment.cut().is_none() {
                 let caught_up = async { futures::join!(handle.catch_up(), self.request_fold()).0 };
                 self.wait_briefly(caught_up, behind).await?;
             }
@@ -112,13 +180,17 @@ impl Serving<'_> {
             let needed = last_entry(handle);
             // Apply publishes its position after the locks.
             self.wait_briefly(applied_up_to(handle, needed), behind).await?;
-            Ok(needed)
+            // A cut follows all acknowledged log writes, but it may precede a fold.
+            Ok(if moment.cut().is_some() { handle.group.feed().last_fold() } else { needed })
         })
     }
 
     /// Whether this read must wait, although an earlier page could have spared it that by preparing the range. Only
     /// such a read prepares the following ranges. This is then false for them, so their pages do not repeat the work.
     fn saves_round_trips(&self, moment: &Moment) -> bool {
+        if let Some(cut) = moment.cut() {
+            return !cut.has(self.handle.id()) && cut.has_room();
+        }
         let is_behind = !self.has_reached(moment.time());
         if moment.is_listed(self.handle.id()) {
             return is_behind;
@@ -129,7 +201,7 @@ impl Serving<'_> {
 
     /// Prepares the following ranges of a long scan that has just crossed a bound. Otherwise each could cost a round
     /// trip and a run. Returns the results of those that were ready in time.
-    async fn prepare_ahead(&self, moment: &Moment) -> Vec<(RangeId, Timestamp)> {
+    async fn prepare_ahead(&self, moment: &Moment) -> Vec<(RangeId, Prepared)> {
         let range = self.handle.group.span();
         let continues = self.request.scan().is_some_and(|scan| {
             let is_at_bound = match scan.reverse {
@@ -138,15 +210,16 @@ impl Serving<'_> {
             };
             is_at_bound && scan.rows_max > SHORT_ROWS_MAX && !moment.listed().is_empty()
         });
-        if !continues {
+        // A single request reads several ranges at once.
+        if !continues || moment.caller != Caller::Function {
             return Vec::new();
         }
         let (until, mut running) = (self.close_by(), Vec::new());
         for handle in self.following_replicas().0 {
             running.push(async move {
                 let serving = Serving { handle: &handle, ..*self };
-                let needed = timeout_at(until, serving.prepare(moment)).await.ok()?.ok()?;
-                Some((handle.id(), needed))
+                let prepared = timeout_at(until, serving.enter(moment)).await.ok()?.ok()?;
+                Some((handle.id(), prepared))
             });
         }
         join_all(running).await.into_iter().flatten().collect()
@@ -157,7 +230,7 @@ impl Serving<'_> {
     }
 
     /// Waits until no further entry can commit at or below `time`.
-    async fn reach(&self, time: Timestamp) -> Result<(), Error> {
+    pub(super) async fn reach(&self, time: Timestamp) -> Result<(), Error> {
         let until = self.short_deadline();
         while !self.has_reached(time) {
             if Instant::now() >= until {
@@ -168,12 +241,21 @@ impl Serving<'_> {
                 tokio::select! {
                     biased;
                     applied = applied_up_to(self.handle, time) => applied,
-                    closed = self.handle.catch_up() => closed.map(drop),
+                    closed = self.close(time) => closed,
                 }
             };
             self.wait_briefly(reached, behind).await?;
         }
         Ok(())
+    }
+
+    /// Applies the log up to a closed timestamp. The confirmation of a cut has already brought one above `time`.
+    async fn close(&self, time: Timestamp) -> Result<(), Error> {
+        let has_cut = self.request.moment.as_ref().is_some_and(|moment| moment.cut().is_some());
+        match self.handle.closed_timestamps.position_of(time).filter(|_| has_cut) {
+            Some(at) => self.handle.group.passed(at).await.map_err(|_| gone()),
+            None => self.handle.catch_up().await.map(drop),
+        }
     }
 
     /// Waits until the base has the local writes of the moment's session, or refers the read to the leader.
@@ -200,7 +282,9 @@ impl Serving<'_> {
                 Rewound::Rows(rows) => rows,
                 later @ Rewound::Later(_) => return Ok(later),
             };
-            if oldest_lock(&open, &rows.spans) < locked_before {
+            if oldest_lock(&open, &rows.spans) < locked_before
+                && !InjectedBug::EarlierLockIgnored.is_on()
+            {
                 let spans: Vec<_> = rows.spans.iter().collect();
                 let unlocked = locks::unlocked(self.handle, &spans, locked_before);
                 self.wait_briefly(unlocked, || locks::still_locked(Reason::ReplicaBehind)).await?;
@@ -232,7 +316,7 @@ impl Serving<'_> {
             _ => self.rows_of_page(&reader, time)?,
         };
         Ok(match rewind.lacks_row() {
-            true => Rewound::Later(reader.meta().last_commit_ts.time),
+            true => Rewound::Later(rows.applied),
             false => {
                 Rewound::Rows(Box::new(Rows { has_met_finish: rewind.has_met_finish(), ..rows }))
             }
@@ -262,7 +346,14 @@ impl Serving<'_> {
             results.push(result);
         }
         let result = v1::reply::Result::GetMany(v1::GetManyResult { results });
-        Ok(Rows { result, spans, expiries, observed, has_met_finish: false })
+        Ok(Rows {
+            result,
+            spans,
+            expiries,
+            observed,
+            has_met_finish: false,
+            applied: meta.last_commit_ts.time,
+        })
     }
 
     fn rows_of_page(&self, reader: &Reader<'_>, time: Timestamp) -> Result<Rows, Error> {
@@ -280,6 +371,7 @@ impl Serving<'_> {
             result: v1::reply::Result::Scan(page),
             observed,
             has_met_finish: false,
+            applied: meta.last_commit_ts.time,
         })
     }
 
@@ -313,7 +405,7 @@ impl Serving<'_> {
     }
 
     /// Limits a wait, so that the router can try another replica.
-    async fn wait_briefly<T>(
+    pub(super) async fn wait_briefly<T>(
         &self,
         wait: impl Future<Output = Result<T, Error>>,
         timed_out: fn() -> Error,
@@ -349,6 +441,12 @@ impl Serving<'_> {
         if self.wants_full_receipt() {
             receipt.as_of = moment.time().0;
             receipt.set_proof(v1::Proof::ClosedTime);
+            if moment.caller != Caller::Function {
+                let (applied, _) = self.handle.group.applied_position();
+                receipt.log = Some(v1::LogPosition { term: applied.term, index: applied.index });
+                let origins = Arc::clone(&self.handle.group.origins().borrow());
+                receipt.capped = capped_to_wire(&origins, moment.session().own());
+            }
             receipt.server_us = self.started.elapsed().as_micros() as u64;
         }
         Ok(Answer {

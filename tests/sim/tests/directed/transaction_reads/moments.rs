@@ -8,6 +8,7 @@ use bytes::Bytes;
 use latitude_client::wire::command::Operation;
 use latitude_client::wire::condition::Expected;
 use latitude_client::{Level, RangeId, Reason, wire};
+use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 use tokio::time::sleep;
 use tokio::try_join;
@@ -23,7 +24,7 @@ use super::{
 
 /// The client of one function.
 #[derive(Clone)]
-struct Function<'a> {
+pub(super) struct Function<'a> {
     script: &'a Script,
     node: u32,
     level: Level,
@@ -32,7 +33,7 @@ struct Function<'a> {
 }
 
 impl<'a> Function<'a> {
-    fn new(script: &'a Script, node: u32, level: Level) -> Self {
+    pub(super) fn new(script: &'a Script, node: u32, level: Level) -> Self {
         Self { script, node, level, moment: Bytes::new(), token: Bytes::new() }
     }
 
@@ -55,7 +56,7 @@ impl<'a> Function<'a> {
         reply.result.context("no result")
     }
 
-    async fn get(&mut self, keys: &[&'static str], expected: &str) -> Result<()> {
+    pub(super) async fn get(&mut self, keys: &[&'static str], expected: &str) -> Result<()> {
         self.expect(get_many(keys), expected).await.map(drop)
     }
 
@@ -73,6 +74,11 @@ impl<'a> Function<'a> {
         let others: Vec<_> = (1_000..1_511).flat_map(two_bytes).collect();
         self.moment = [start, &two_bytes(512), &[*range], &others].concat().into();
     }
+}
+
+/// Three nodes at the feature level of 0.6.0, where strict moments have no cut.
+fn without_cuts(seed: u64) -> Layout {
+    Layout { founding_level: Some(9), ..layout(seed, 3) }
 }
 
 async fn holds(script: &Script, key: &'static str, expected: Expected) -> Result<bool> {
@@ -133,7 +139,7 @@ fn a_replica_that_lags_reaches_the_moment_first() {
 /// Rules 2, 3 and 5.
 #[test]
 fn a_transaction_that_finishes_after_the_moment_is_whole_but_not_exact() {
-    with_slow_link(layout(43, 3), async |script, nodes| {
+    with_slow_link(without_cuts(43), async |script, nodes| {
         let begin = |level| Function::new(script, nodes.a, level);
         let mut earlier = begin(Level::Strict);
         earlier.get(&["a"], "old, exact").await?;
@@ -151,7 +157,7 @@ fn a_transaction_that_finishes_after_the_moment_is_whole_but_not_exact() {
 /// Rules 4 and 5.
 #[test]
 fn a_fast_clock_hides_no_acknowledged_write_and_costs_one_run() {
-    play(layout(44, 3), split_at(&["m"]), async |script| {
+    play(without_cuts(44), split_at(&["m"]), async |script| {
         let nodes = fill(script).await?;
         let begin = || Function::new(script, nodes.a, Level::Strict);
         begin().get(&["a", "x"], "old old").await?;
@@ -208,7 +214,7 @@ fn a_split_or_a_recreated_keyspace_costs_one_run_at_a_node_without_a_replica() {
         script.split("m").await?;
         function.get(&["a"], "old, exact").await?;
         function.get(&["a", "x"], "again").await?;
-        function.get(&["x", "a"], "new new").await?;
+        function.get(&["x", "a"], "new new, exact").await?;
 
         let admin = script.host.client.admin();
         for range in admin.ranges(KEYSPACE).await? {
@@ -243,9 +249,12 @@ fn between_regions_a_strict_function_takes_few_trips_and_a_sequential_one_none()
         for key in ["b", "c", "d"] {
             script.send(node, Level::Strict, put(key, "new")).await?;
         }
-        for (start, page) in
-            [("b", "again"), ("b", "b=new ..c"), ("c", "c=new ..d"), ("d", "d=new")]
-        {
+        for (start, page) in [
+            ("b", "again"),
+            ("b", "b=new ..c, exact"),
+            ("c", "c=new ..d, exact"),
+            ("d", "d=new, exact"),
+        ] {
             function.expect(Operation::Scan(scan_from(start)), page).await?;
         }
 
@@ -259,7 +268,7 @@ fn between_regions_a_strict_function_takes_few_trips_and_a_sequential_one_none()
 /// Otherwise each page of a scan would make the next 64 ranges catch up again.
 #[test]
 fn a_page_prepares_the_following_ranges_only_if_the_moment_can_list_them() {
-    play(layout(50, 3), split_at(&["b", "c", "d", "e", "f"]), async |script| {
+    play(without_cuts(50), split_at(&["b", "c", "d", "e", "f"]), async |script| {
         for key in ["b1", "b2", "b3"] {
             script.strict().put(key, "old").await?;
         }
@@ -285,7 +294,11 @@ fn a_page_prepares_the_following_ranges_only_if_the_moment_can_list_them() {
 
 #[test]
 fn between_regions_the_idle_ranges_of_a_scan_share_one_round_trip() {
-    play(regions(51), split_at(&["b", "c", "d", "e"]), async |script| {
+    // A cut reaches the leaders of another region only in a second run.
+    let voter = |region: &str| wire::RegionReplicas { region: region.into(), replicas: 1 };
+    let place = ["us", "eu", "ap"].map(voter).to_vec();
+    let keyspace = wire::CreateKeyspaceRequest { place, ..split_at(&["b", "c", "d", "e"]) };
+    play(regions(51), keyspace, async |script| {
         let [node, ..] = script.nearest_first().await;
         for (level, is_full) in
             [(Level::Strict, false), (Level::Sequential, false), (Level::Sequential, true)]
@@ -300,7 +313,8 @@ fn between_regions_the_idle_ranges_of_a_scan_share_one_round_trip() {
             }
             let started = script.host.now();
             for (start, page) in [("b", "..c"), ("c", "..d"), ("d", "..e"), ("e", "")] {
-                function.expect(Operation::Scan(scan_from(start)), page).await?;
+                let page = format!("{page}{}", if level == Level::Strict { ", exact" } else { "" });
+                function.expect(Operation::Scan(scan_from(start)), &page).await?;
             }
             let took = script.host.now() - started;
             ensure!(took < 3 * ROUND_TRIP, "{level}, full {is_full}: {took:?}");

@@ -94,7 +94,7 @@ impl Wanted {
 }
 
 /// The bytes of the keys and values.
-pub(super) fn size(rows: &[v1::Row]) -> usize {
+pub(in crate::kv) fn size(rows: &[v1::Row]) -> usize {
     let typed_len = |row: &v1::Row| row.typed.as_ref().map_or(0, prost::Message::encoded_len);
     rows.iter().map(|row| row.key.len() + row.value.len() + typed_len(row)).sum()
 }
