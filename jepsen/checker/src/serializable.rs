@@ -107,32 +107,11 @@ struct Order<'a> {
 }
 
 /// Checks a history of list appends. It should end with a read of all keys, or a lost append may pass.
-///
-/// If two unrelated writes overlap a snapshot, the snapshot may have only the later write (contract 1.8). So real-time
-/// order is checked for each key separately. The whole snapshot must fit one serial order with the writers and the
-/// other snapshots.
 pub fn check_appends(history: &[Txn]) -> Result<(), Problem> {
     if let Some(txn) = history.iter().find(|txn| txn.steps.iter().any(Access::leaves_span)) {
         return violation("a scan has a key outside its span", &[txn]);
     }
-    let key_by_key = with_divided_snapshots(history);
-    check_order(&key_by_key, Graph::of_real_time(&key_by_key))?;
-    let mut whole = history.to_vec();
-    whole.retain(|txn| txn.is_snapshot() || txn.appends().next().is_some());
-    check_order(&whole, Graph::without_edges(whole.len()))
-}
-
-/// Replaces each snapshot by a separate read of each key in its span.
-fn with_divided_snapshots(history: &[Txn]) -> Vec<Txn> {
-    let keys: BTreeMap<_, _> = history.iter().flat_map(Txn::appends).collect();
-    let mut divided: Vec<_> = history.iter().filter(|txn| !txn.is_snapshot()).cloned().collect();
-    for snapshot in history.iter().filter(|txn| txn.is_snapshot()) {
-        for (key, list) in snapshot.steps[0].reads(&keys) {
-            let steps = vec![Access::Read { key: key.to_owned(), list: list.to_vec() }];
-            divided.push(Txn { steps, ..*snapshot });
-        }
-    }
-    divided
+    check_order(history, Graph::of_real_time(history))
 }
 
 /// Adds the requirements of all appends and reads to a graph, and searches for a cycle.
@@ -223,10 +202,6 @@ impl Access {
 }
 
 impl Txn {
-    fn is_snapshot(&self) -> bool {
-        matches!(self.steps[..], [Access::Snapshot(_)])
-    }
-
     fn reads(&self) -> impl Iterator<Item = (&str, &[u64])> {
         self.steps.iter().flat_map(Access::results)
     }

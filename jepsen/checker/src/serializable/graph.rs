@@ -15,10 +15,6 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn without_edges(transactions: usize) -> Self {
-        Self { transactions, predecessors: vec![Vec::new(); transactions] }
-    }
-
     /// Each acknowledged transaction precedes all that began later.
     pub(super) fn of_real_time(history: &[Txn]) -> Self {
         let transactions = history.len();

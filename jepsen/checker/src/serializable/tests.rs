@@ -79,12 +79,13 @@ fn a_torn_snapshot_is_rejected() {
 }
 
 #[test]
-fn only_a_snapshot_may_skip_the_first_of_two_writes_and_only_if_it_began_earlier() {
+fn no_read_may_skip_the_first_of_two_writes() {
     let with_read = |invoked, steps| {
         let read = Txn { completed: 9, ..txn(invoked, End::Committed, steps) };
         verdict(&[txn(1, End::Committed, "x+1"), txn(5, End::Committed, "y+1"), read])
     };
-    assert_eq!(with_read(0, "snapshot:az:y=1"), "valid");
+    assert_eq!(with_read(0, "snapshot:az:x=1"), "valid");
+    assert_eq!(with_read(0, "snapshot:az:y=1"), CYCLE);
     assert_eq!(with_read(3, "snapshot:az:y=1"), CYCLE);
     assert_eq!(with_read(0, "scan:az:y=1"), CYCLE);
 }
