@@ -52,6 +52,8 @@ pub struct History {
     /// The number of each key's last row. It is never iterated, so its order does not matter.
     last_by_key: HashMap<Key, u64>,
     bytes: usize,
+    /// The latest change whose replaced row was dropped.
+    trimmed_to: Timestamp,
 }
 
 impl History {
@@ -93,9 +95,21 @@ impl History {
                 last.remove();
             }
             self.bytes -= replaced.size();
+            self.trimmed_to = self.trimmed_to.max(replaced.until);
             self.rows.pop_front();
             self.first += 1;
         }
+    }
+
+    /// A copy of the rows that were replaced after `time`. `None` if one of them was dropped.
+    pub fn after(&self, time: Timestamp) -> Option<Self> {
+        if self.trimmed_to > time {
+            return None;
+        }
+        let rows = self.rows.iter().map(|(replaced, _)| replaced);
+        let mut copy = Self::default();
+        copy.append(rows.filter(|replaced| replaced.until > time).cloned().collect());
+        Some(copy)
     }
 
     /// The first known row of a key that was replaced after `time`.

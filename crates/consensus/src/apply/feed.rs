@@ -58,6 +58,10 @@ struct State {
     history: History,
     /// The ticks for which replaced rows are kept.
     history_lease: u8,
+    /// The last published entry whose replaced rows were not kept.
+    history_from: Timestamp,
+    /// The history gets the rows that are replaced by the entries which are being applied.
+    is_adding_history: bool,
     /// The ticks for which the range counts as watched on this node.
     watched: u8,
     /// No later entry has folded a local write.
@@ -160,6 +164,7 @@ impl ChangeBuffers {
             if state.history_lease == 1 {
                 self.totals.leases.fetch_sub(1, Ordering::Relaxed);
                 feed.edit_history(&mut state, |history| *history = History::default());
+                (state.history_from, state.is_adding_history) = (state.buffer.to(), false);
             }
             state.history_lease = state.history_lease.saturating_sub(1);
             feed.edit_history(&mut state, |_| {});
@@ -246,8 +251,27 @@ impl Feed {
         self.state.lock().history.replaced_after(key, time)
     }
 
+    /// All rows that were replaced after `time`, for a snapshot whose last entry is at `applied`. Take the snapshot
+    /// first. `None` if a row is missing, or the replica has stopped.
+    pub fn history_between(&self, time: Timestamp, applied: Timestamp) -> Option<History> {
+        let state = self.state.lock();
+        state.meta.as_ref()?;
+        if applied <= time {
+            return Some(History::default());
+        }
+        let has_last_entry = applied <= state.buffer.to() || state.is_adding_history;
+        (state.history_from <= time && has_last_entry).then(|| state.history.after(time))?
+    }
+
     pub(crate) fn has_history(&self) -> bool {
         self.state.lock().history_lease > 0
+    }
+
+    /// Must be called before entries are applied. Returns whether to keep the rows that they replace.
+    pub(crate) fn begin_history(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_adding_history = state.history_lease > 0;
+        state.is_adding_history
     }
 
     /// Call this before the base loses the rows, so that no snapshot is ahead of the history.
@@ -329,6 +353,9 @@ impl Feed {
         }
         let is_same_span = state.meta.as_ref().is_some_and(|before| before.epoch == meta.epoch);
         (state.meta, state.has_gap) = (Some(meta), false);
+        if !std::mem::take(&mut state.is_adding_history) {
+            state.history_from = to;
+        }
         let changes = changes.filter(|_| state.lease > 0);
         self.edit(&mut state, |buffer| match &changes {
             Some(changes) => buffer.append(changes, to),

@@ -48,6 +48,9 @@ fn each_kind_of_change_keeps_its_previous_row_until_it_is_trimmed() {
     assert_eq!(values(&store), "unknown put none none folded none");
     store.history.trim(usize::MAX, time(2003));
     assert_eq!(values(&store), "unknown unknown none none folded none");
+    assert!(store.history.after(Timestamp::ZERO).is_none(), "a copy has no gaps");
+    let copy = store.history.after(time(2003)).unwrap();
+    assert!(copy.replaced_after(&key("k"), time(2003)).is_some());
     store.history.trim(0, Timestamp::ZERO);
     store.write("k", put("last"), None).unwrap();
     assert_eq!(values(&store), "unknown unknown unknown unknown unknown none last");
