@@ -1,5 +1,6 @@
 //! Scans in transactions, snapshots and calls on prefixes, through the Rust SDK, the command line and HTTP.
 
+mod long_reads;
 mod not_closed;
 mod snapshots;
 mod transactions;

@@ -277,8 +277,10 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     match command {
         Command::Init(args) => wait_for(init::run(args, output)),
-        Command::Cluster(command) if command.runs_until_stopped() => {
-            // A worker thread renews locks and receives signals while this thread is blocked on its output.
+        Command::Cluster(command)
+            if command.runs_until_stopped() || matches!(command, ClusterCommand::Export(_)) =>
+        {
+            // A worker thread renews locks and pins, and receives signals while this thread is blocked on its output.
             let context = Context::of_command_line();
             let run = run_on_cluster(command, &context, output);
             wait_on(Builder::new_multi_thread().worker_threads(1), run)

@@ -108,7 +108,11 @@ pub(crate) fn page(page: &v1::ScanResult, keys_only: bool) -> Json {
     let json = with(json, "skipped", (page.skipped > 0).then_some(page.skipped));
     let json = with(json, "incomparable", (page.incomparable > 0).then_some(page.incomparable));
     let json = with(json, "warnings", (!page.warnings.is_empty()).then(|| page.warnings.clone()));
-    with(json, "next", page.resume.as_ref().map(|key| URL_SAFE_NO_PAD.encode(key)))
+    let next = |key: &Bytes| match page.pin.is_empty() {
+        true => URL_SAFE_NO_PAD.encode(key),
+        false => format!("{}.{}", URL_SAFE_NO_PAD.encode(key), URL_SAFE_NO_PAD.encode(&page.pin)),
+    };
+    with(json, "next", page.resume.as_ref().map(next))
 }
 
 fn aggregate(totals: &v1::Aggregate) -> Json {

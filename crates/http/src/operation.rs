@@ -199,11 +199,22 @@ pub(crate) fn span(query: &mut Fields) -> Result<(Bytes, Option<Bytes>)> {
     Ok((start, query.bytes("end")?.into_iter().chain(prefix_end).min()))
 }
 
+/// The key at which a page resumes, and the pin that may follow it after a dot.
+fn parse_next(text: &str) -> Option<(Bytes, Option<Bytes>)> {
+    match text.split_once('.') {
+        Some((key, pin)) => {
+            Some((from_base64(key)?, Some(from_base64(pin).filter(|pin| !pin.is_empty())?)))
+        }
+        None => Some((from_base64(text)?, None)),
+    }
+}
+
 /// One page of a scan or an aggregate.
 pub(crate) fn scan(query: &mut Fields, options: PageOptions) -> Result<Operation> {
     let (mut start, mut end) = span(query)?;
     let (limit, reverse) = (query.count("limit")?, query.is_set("reverse")?);
-    let next = query.parsed("next", "the `next` of the previous page", from_base64)?;
+    let (next, pin) = query.parsed("next", "the `next` of the previous page", parse_next)?.unzip();
+    let is_first = next.as_ref().is_none_or(Bytes::is_empty);
     match next.filter(|next| !next.is_empty()) {
         Some(next) if reverse => end = end.into_iter().chain([next]).min(),
         Some(next) => start = start.max(next),
@@ -211,7 +222,7 @@ pub(crate) fn scan(query: &mut Fields, options: PageOptions) -> Result<Operation
     }
     let PageOptions { keys_only, snapshot, report_marks } = options;
     let full_page = !snapshot && !report_marks;
-    let scan = v1::Scan {
+    let mut scan = v1::Scan {
         start,
         end,
         limit,
@@ -231,6 +242,9 @@ pub(crate) fn scan(query: &mut Fields, options: PageOptions) -> Result<Operation
         top_by: query.text("by")?.unwrap_or_default(),
     };
     let reduces = query.is_set("count")? || reduction != v1::Reduction::default();
+    if reduces && full_page {
+        scan.pin = if is_first { Some(Bytes::new()) } else { pin.flatten() };
+    }
     if filter.is_empty() && !reduces {
         return Ok(Operation::Scan(scan));
     }

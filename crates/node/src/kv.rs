@@ -55,6 +55,7 @@ use self::expiry::Expirer;
 use self::meters::Meters;
 use self::read::cut::Cuts;
 use self::read::past::UsedRanges;
+use self::read::pins::Pins;
 use self::watch::keeper::{self, DeltaSignals};
 use self::watch::shared::SharedWatches;
 use self::write::claims::Claims;
@@ -99,6 +100,7 @@ pub(crate) struct Kv {
     walks: Arc<Semaphore>,
     cuts: Arc<Cuts>,
     used_ranges: Arc<UsedRanges>,
+    pub(crate) pins: Arc<Pins>,
 }
 
 impl Kv {
@@ -125,6 +127,7 @@ impl Kv {
             large_writes: Arc::new(write::large::turns(&replicas.host)),
             walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
             used_ranges: Arc::default(),
+            pins: Arc::default(),
             own_ids: Arc::new(Mutex::new(OwnIds::new(&mut replicas.host.random.lock()))),
         }
     }

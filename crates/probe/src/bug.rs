@@ -136,6 +136,10 @@ bugs! {
     BufferKeptOverSnapshot = "buffer-kept-over-snapshot",
     /// A replica that is behind a watch's mark moves the mark back.
     MarkIgnored = "mark-ignored",
+    /// A long read takes its pin while earlier transactions still lock its keys.
+    PinSkipsLocks = "pin-skips-locks",
+    /// A page shows the snapshot of its pin, with the changes after the moment.
+    PinNotRewound = "pin-not-rewound",
     /// A read of several ranges returns their rows without checking that they stand at one moment.
     MomentUnchecked = "moment-unchecked",
     /// A node reports its clock for a cut, and goes on proposing as if there were none.

@@ -1347,7 +1347,13 @@ type Scan struct {
 	// the largest page, the scan fails with BATCH_TOO_LARGE. A `limit` of 0 means all rows.
 	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// At strict: sets `marks` in the result. Not with `full_page`, `snapshot` or a Query.
-	ReportMarks   bool `protobuf:"varint,10,opt,name=report_marks,json=reportMarks,proto3" json:"report_marks,omitempty"`
+	ReportMarks bool `protobuf:"varint,10,opt,name=report_marks,json=reportMarks,proto3" json:"report_marks,omitempty"`
+	// At strict or sequential: all pages show one moment, however large the span is. Send it empty with the first page,
+	// which must have the whole span. Send the `pin` of that result with each later page, or omit the field if it was
+	// empty. After PIN_LOST, begin again. Not with `snapshot` or `report_marks`.
+	Pin []byte `protobuf:"bytes,11,opt,name=pin,proto3,oneof" json:"pin,omitempty"`
+	// A page without `resume` releases its pin, unless this is set. Set it to read parts of the span in parallel.
+	KeepPin       bool `protobuf:"varint,12,opt,name=keep_pin,json=keepPin,proto3" json:"keep_pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1448,6 +1454,20 @@ func (x *Scan) GetSnapshot() bool {
 func (x *Scan) GetReportMarks() bool {
 	if x != nil {
 		return x.ReportMarks
+	}
+	return false
+}
+
+func (x *Scan) GetPin() []byte {
+	if x != nil {
+		return x.Pin
+	}
+	return nil
+}
+
+func (x *Scan) GetKeepPin() bool {
+	if x != nil {
+		return x.KeepPin
 	}
 	return false
 }
@@ -4786,10 +4806,13 @@ type ScanResult struct {
 	Incomparable uint64 `protobuf:"varint,7,opt,name=incomparable,proto3" json:"incomparable,omitempty"`
 	// For a Query: likely mistakes in the filter. Pages repeat them, so show each text once.
 	Warnings []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// With `full_page` or `snapshot`: this page shows the keys that it covers at one moment.
+	// With `full_page`, `snapshot` or `pin`: this page shows the keys that it covers at one moment.
 	Snapshot bool `protobuf:"varint,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// With `report_marks`: the keys that this page covers, present or not, with one entry for each range.
-	Marks         []*SpanMark `protobuf:"bytes,10,rep,name=marks,proto3" json:"marks,omitempty"`
+	Marks []*SpanMark `protobuf:"bytes,10,rep,name=marks,proto3" json:"marks,omitempty"`
+	// With `pin`: names the moment of this page, for 60 s after each page. Empty if the first page has the whole span,
+	// at causal and eventual, and until an upgrade to 0.7 is finalized.
+	Pin           []byte `protobuf:"bytes,11,opt,name=pin,proto3" json:"pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4890,6 +4913,13 @@ func (x *ScanResult) GetSnapshot() bool {
 func (x *ScanResult) GetMarks() []*SpanMark {
 	if x != nil {
 		return x.Marks
+	}
+	return nil
+}
+
+func (x *ScanResult) GetPin() []byte {
+	if x != nil {
+		return x.Pin
 	}
 	return nil
 }
@@ -6523,7 +6553,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\n" +
 	"\bexpectedB\f\n" +
 	"\n" +
-	"_new_value\"\xa6\x02\n" +
+	"_new_value\"\xe0\x02\n" +
 	"\x04Scan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01\x12\x14\n" +
@@ -6535,8 +6565,11 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\tfull_page\x18\b \x01(\bR\bfullPage\x12\x1a\n" +
 	"\bsnapshot\x18\t \x01(\bR\bsnapshot\x12!\n" +
 	"\freport_marks\x18\n" +
-	" \x01(\bR\vreportMarksB\x06\n" +
-	"\x04_end\"v\n" +
+	" \x01(\bR\vreportMarks\x12\x15\n" +
+	"\x03pin\x18\v \x01(\fH\x01R\x03pin\x88\x01\x01\x12\x19\n" +
+	"\bkeep_pin\x18\f \x01(\bR\akeepPinB\x06\n" +
+	"\x04_endB\x06\n" +
+	"\x04_pin\"v\n" +
 	"\x05Query\x12%\n" +
 	"\x04scan\x18\x01 \x01(\v2\x11.latitude.v1.ScanR\x04scan\x12\x16\n" +
 	"\x06filter\x18\x02 \x03(\tR\x06filter\x12.\n" +
@@ -6762,7 +6795,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04_sum\"_\n" +
 	"\x13CompareAndSetResult\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12.\n" +
-	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\"\xef\x02\n" +
+	"\aversion\x18\x02 \x01(\v2\x14.latitude.v1.VersionR\aversion\"\x81\x03\n" +
 	"\n" +
 	"ScanResult\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.latitude.v1.RowR\x04rows\x12\x1b\n" +
@@ -6776,7 +6809,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\bwarnings\x18\b \x03(\tR\bwarnings\x12\x1a\n" +
 	"\bsnapshot\x18\t \x01(\bR\bsnapshot\x12+\n" +
 	"\x05marks\x18\n" +
-	" \x03(\v2\x15.latitude.v1.SpanMarkR\x05marksB\t\n" +
+	" \x03(\v2\x15.latitude.v1.SpanMarkR\x05marks\x12\x10\n" +
+	"\x03pin\x18\v \x01(\fR\x03pinB\t\n" +
 	"\a_resume\"\xbd\x01\n" +
 	"\tAggregate\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12%\n" +

@@ -31,6 +31,7 @@ mod learners;
 mod leases;
 mod lives;
 mod locks;
+mod long_reads;
 mod lost_nodes;
 mod moves;
 mod near_cache;

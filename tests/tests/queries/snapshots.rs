@@ -79,9 +79,10 @@ pub(super) async fn a_span_fits_or_fails(fixture: &Fixture, rows: &Keyspace) -> 
     let cli = Cli::new(&[fixture.cluster().node(0).address()], fixture.dir());
     for (command, is_snapshot) in [
         ("count bank/ --snapshot", true),
-        ("count large/", false),
+        ("count large/", true),
         ("export --prefix bank/ --out bank.tsv --snapshot", true),
-        ("export --prefix large/ --out large.tsv", false),
+        ("export --prefix large/ --out large.tsv", true),
+        ("count large/ --level causal", false),
     ] {
         let result = cli.json(&format!("{command} -k rows")).await?;
         ensure!(result["snapshot"] == is_snapshot, "{command}: {result}");

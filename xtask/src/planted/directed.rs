@@ -45,6 +45,8 @@ pub(super) const ALL: &[Directed] = &[
     bug("transaction-outside-cut", "sim", "a_transaction_that_a_get_has_seen_"),
     bug("moment-unchecked", "sim", "v20_"),
     bug("dropped-tombstone-ignored", "sim", "v21_"),
+    bug("pin-skips-locks", "sim", "a_pin_waits_for_"),
+    bug("pin-not-rewound", "sim", "long_reads_are_exact_"),
     bug("joins-round-in-flight", "latitude_consistency", "a_round_serves_only_"),
     bug("acknowledged-without-vote", "consensus", "a_reply_with_a_higher_vote_"),
     bug("learner-counted", "sim", "a_learner_is_counted_neither_"),

@@ -15,8 +15,8 @@ use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
 
 pub(super) const COUNT_EXAMPLES: &str = "\
-Nodes count the keys of several ranges at once. Each page of keys is a read at the chosen level, and has its own \
---timeout. JSON output shows whether the whole was a snapshot.
+Nodes count the keys of several ranges at once. At strict and sequential, the keys are those of one moment, unless \
+--partial leaves some out. Each page of keys has its own --timeout. JSON output shows whether the whole was a snapshot.
 
 Examples:
   latitude count

@@ -1,10 +1,13 @@
 //! `latitude export`: writes the rows of a span to a file, in key order.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
-use latitude_client::{Entry, EntryValue, Keyspace, ReceiptDetail, Scan};
+use latitude_client::{Entry, EntryValue, Keyspace, Reason, ReceiptDetail, Scan};
 use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::import::format_unknown;
 use super::scan::{PAGE_BYTES, PAGE_ROWS};
@@ -26,8 +29,9 @@ Exports a keyspace of any type in a form that `latitude import` restores; `latit
 formats. Rows are sorted by key bytes, and equal contents give identical files. TSV and JSON Lines can hold any \
 bytes; CSV holds only text.
 
-Without --snapshot, an export reads page by page at the requested level, so it may include some concurrent writes \
-and miss others. JSON output shows whether it was a snapshot.
+At strict and sequential, an export of any size shows the rows as they were at one moment. If the nodes lose that \
+moment, an export to a file begins again, and one to stdout fails. At causal and eventual, an export may include some \
+concurrent writes and miss others. JSON output shows whether it was a snapshot.
 
 A key that expires is written with that time, as expires_at. A CSV file has this column only if a key needs it.
 
@@ -44,6 +48,11 @@ Examples:
   latitude export --start a --end n --format tsv";
 
 const NOT_CLOSED: &str = "not closed: this causal export may have a write without its dependencies";
+
+/// The most times that an export to a file begins, if nodes lose its moment.
+const RUNS_MAX: u32 = 3;
+/// How often an export renews its moment while its output is blocked.
+const RENEW_EVERY: Duration = Duration::from_secs(15);
 
 /// The arguments of `latitude export`.
 #[derive(Args, Debug)]
@@ -99,7 +108,11 @@ pub(super) async fn run(
     let span = span_of(prefix, start, end, args.hex)?;
     let span = match args.snapshot {
         true => span.snapshot(),
-        false => span.limit(PAGE_ROWS as usize).page_bytes(PAGE_BYTES).timeout_per_request(),
+        false => span
+            .at_one_moment()
+            .limit(PAGE_ROWS as usize)
+            .page_bytes(PAGE_BYTES)
+            .timeout_per_request(),
     };
     let keyspace =
         context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
@@ -110,6 +123,7 @@ pub(super) async fn run(
         has_expiry: args.with_expiry,
         is_snapshot: false,
         not_closed: false,
+        runs: 1,
         args: &args,
     };
     let (rows, bytes) = loop {
@@ -139,24 +153,36 @@ struct Export<'a> {
     format: RowFormat,
     /// Whether the header announces expiries.
     has_expiry: bool,
-    /// Whether all rows are from one page, which is a snapshot.
+    /// Whether all rows are those of one moment.
     is_snapshot: bool,
     /// Whether any page may lack the dependencies of a row.
     not_closed: bool,
+    runs: u32,
     args: &'a ExportArgs,
 }
 
 impl Export<'_> {
     /// Writes all rows, and returns their number and size. Returns `None` if the export must start again, because
-    /// a key needs a column that the header lacks.
+    /// a key needs a column that the header lacks, or the nodes have lost its moment.
     async fn write(&mut self, output: &mut Output<'_>) -> Result<Option<(u64, u64)>, Failure> {
         let mut sink = Sink::create(&self.args.out)?;
         let progress = Progress::new(None, output.format());
         let (mut rows, mut bytes) = (0u64, 0u64);
         let (mut next, mut header, mut line) = (Some(self.span.clone()), None, Vec::new());
         while let Some(scan) = next {
-            let page = self.keyspace.scan_entries(scan).await?.value;
-            self.is_snapshot = page.snapshot && header.is_none();
+            let can_restart = header.is_none() || matches!(sink, Sink::New { .. });
+            let continues_moment = header.is_none() || scan.has_moment();
+            let page = match self.keyspace.scan_entries(scan).await {
+                Err(error)
+                    if error.reason == Reason::PinLost && can_restart && self.runs < RUNS_MAX =>
+                {
+                    self.runs += 1;
+                    return Ok(None);
+                }
+                page => page?.value,
+            };
+            self.is_snapshot = page.snapshot && continues_moment;
+            let _renewal = self.keep_moment(page.next.as_ref());
             self.not_closed |= page.not_closed;
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=
@@ -194,6 +220,22 @@ impl Export<'_> {
         }
         sink.finish()?;
         Ok(Some((rows, bytes)))
+    }
+
+    /// Renews the moment until the result is dropped. A slow reader of the output can block this thread for any time.
+    fn keep_moment(&self, next: Option<&Scan>) -> JoinSet<()> {
+        let mut renewal = JoinSet::new();
+        if let Some(next) = next.filter(|next| next.has_moment()).cloned() {
+            let keyspace = self.keyspace.clone();
+            renewal.spawn(async move {
+                loop {
+                    sleep(RENEW_EVERY).await;
+                    // The next page reports a lasting failure.
+                    drop(keyspace.keep_moment(&next).await);
+                }
+            });
+        }
+        renewal
     }
 }
 

@@ -1,5 +1,7 @@
 //! Aggregates, which nodes compute page by page, in several ranges at once.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::StreamExt;
 use latitude_rpc::FromWire;
@@ -18,6 +20,10 @@ use crate::model::session::{Sent, Session};
 const RANGES_AT_ONCE: usize = 8;
 /// The same in a cluster of several regions, where a read mostly waits for the network.
 const RANGES_AT_ONCE_IN_REGIONS: usize = 32;
+/// The most times that an aggregate begins, if nodes lose its moment.
+const RUNS_MAX: u32 = 3;
+/// The longest wait for the release of a pin. One that stays ends by itself.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The fields to aggregate. Rows are always counted.
 ///
@@ -74,6 +80,16 @@ struct Gathered {
     attempts: u32,
 }
 
+/// The first page of an aggregate, and the keys that it has left unread.
+#[derive(Default)]
+struct Beginning {
+    gathered: Gathered,
+    /// One scan for each range.
+    pieces: Vec<Scan>,
+    /// The reason why a partial aggregate has no moment.
+    unpinned_by: Option<Error>,
+}
+
 impl Gathered {
     /// Lists the keys of a failed read as missing, unless the error is permanent.
     fn of_failure(unread: &Scan, error: Error) -> Result<Self> {
@@ -104,9 +120,9 @@ impl Keyspace {
 
     /// Aggregates the rows of a scan on the nodes. The scan's limit has no effect.
     ///
-    /// Each page of rows is a read at the handle's level, with the handle's timeout. Each key counts at most once.
-    /// [`Aggregate::snapshot`] reports whether the whole is a snapshot, and [`Scan::snapshot`] requires it. If a range
-    /// cannot be read, the error names its keys. At causal, see [`Receipt::not_closed`].
+    /// At strict and sequential, the rows are those of one moment, which [`Aggregate::snapshot`] confirms. At the other
+    /// levels, each page of rows is a separate read, and each key counts at most once. At causal, see
+    /// [`Receipt::not_closed`]. Each page has the handle's timeout.
     ///
     /// ```no_run
     /// # async fn example(shop: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -121,7 +137,8 @@ impl Keyspace {
         Ok(self.gather(scan, &reduce, false).await?.map(|(aggregate, _)| aggregate))
     }
 
-    /// Like [`Keyspace::aggregate`], but leaves out the ranges that are unavailable, and returns their keys.
+    /// Like [`Keyspace::aggregate`], but leaves out the ranges that are unavailable, and returns their keys. The
+    /// other ranges then need not be at one moment.
     pub async fn aggregate_partial(
         &self,
         scan: Scan,
@@ -141,18 +158,13 @@ impl Keyspace {
         let Some(scan) = scan.narrowed()? else {
             return Ok(Answer::without_request((empty_report(), Vec::new())));
         };
-        let (mut all, pieces) =
-            Box::pin(keyspace.try_one_page(scan.forward(), reduce, &seen)).await?;
-        let pieces =
-            futures::stream::iter(pieces).map(|piece| keyspace.reduce(piece, reduce, &seen));
-        let mut pieces = pieces.buffer_unordered(self.ranges_at_once());
-        loop {
-            if let Some(missing) = all.missing.first().filter(|_| !is_partial) {
-                return Err(missing.error.clone());
+        let (scan, mut runs) = (scan.forward(), 1);
+        let mut all = loop {
+            match Box::pin(keyspace.run_once(&scan, reduce, &seen, is_partial)).await {
+                Err(error) if error.reason == Reason::PinLost && runs < RUNS_MAX => runs += 1,
+                result => break result?,
             }
-            let Some(piece) = pieces.next().await else { break };
-            all.merge(piece?, reduce)?;
-        }
+        };
         let token = seen.to_send().token;
         if let Some(session) = keyspace.options().session.as_ref().filter(|_| !token.is_empty()) {
             session.observe(&Sent::default(), &token, None)?;
@@ -182,30 +194,91 @@ impl Keyspace {
         }
     }
 
-    /// Requests the whole span in one page, if that page can be a snapshot. Also returns the unread keys, by range.
-    async fn try_one_page(
+    /// Reads all pages once.
+    async fn run_once(
         &self,
-        scan: Scan,
+        scan: &Scan,
         reduce: &Reduce,
         seen: &Session,
-    ) -> Result<(Gathered, Vec<Scan>)> {
+        is_partial: bool,
+    ) -> Result<Gathered> {
+        let Beginning { gathered, mut pieces, unpinned_by } =
+            Box::pin(self.first_page(scan, reduce, seen, is_partial)).await?;
+        let pinned = pieces.first().filter(|piece| piece.has_moment()).cloned();
+        let shares_pin = pieces.len() > 1;
+        pieces.iter_mut().for_each(|piece| piece.keeps_pin = shares_pin);
+        let all = self.add_pieces(gathered, pieces, reduce, seen, is_partial).await;
+        if let Some(pinned) = pinned.as_ref().filter(|_| shares_pin) {
+            let keyspace = self.clone().without_session().with_timeout(RELEASE_TIMEOUT);
+            drop(Box::pin(pinned.touch_pin(&keyspace, false)).await);
+        }
+        let mut all = all?;
+        if let Some(error) = unpinned_by.filter(|_| all.missing.is_empty()) {
+            // A result without missing keys would pass for one moment.
+            let message =
+                format!("the nodes could not keep the moment of this read: {}", error.message);
+            return Err(Error::new(Reason::PinLost, message));
+        }
+        all.aggregate.snapshot |= pinned.is_some() && all.missing.is_empty();
+        Ok(all)
+    }
+
+    /// Requests the first page of the whole span, unless the level reads each range separately.
+    async fn first_page(
+        &self,
+        scan: &Scan,
+        reduce: &Reduce,
+        seen: &Session,
+        is_partial: bool,
+    ) -> Result<Beginning> {
         if scan.is_snapshot() {
-            let (whole, _) = self.reduce_page(&scan, PartKind::Snapshot, reduce, seen).await?;
-            return Ok((whole, Vec::new()));
+            let (gathered, _) = self.reduce_page(scan, PartKind::Snapshot, reduce, seen).await?;
+            return Ok(Beginning { gathered, ..Beginning::default() });
         }
         let mut pieces = scan.clone().by_range(self).await?;
         if pieces.len() > 1 {
             let default_level =
                 scan.first_route(self).await.ok().and_then(|route| route.default_level);
-            if self.options().level.or(default_level) != Some(Level::Strict) {
-                return Ok((Gathered::default(), pieces));
+            let level = self.options().level.or(default_level);
+            if level.is_some_and(|level| !level.writes_through_log()) {
+                return Ok(Beginning { pieces, ..Beginning::default() });
             }
         }
-        match self.reduce_page(&scan, PartKind::Full, reduce, seen).await {
-            Ok((whole, None)) => Ok((whole, Vec::new())),
-            Ok((first, Some(rest))) => Ok((first, rest.by_range(self).await?)),
-            // A later range that is unavailable only ends the page, so the error belongs to the first.
-            Err(error) => Ok((Gathered::of_failure(&pieces.remove(0), error)?, pieces)),
+        let whole = scan.clone().at_one_moment();
+        let gathered = match self.reduce_page(&whole, PartKind::Pinned, reduce, seen).await {
+            Ok((gathered, None)) => gathered,
+            Ok((gathered, Some(rest))) => {
+                pieces = rest.by_range(self).await?;
+                return Ok(Beginning { gathered, pieces, unpinned_by: None });
+            }
+            Err(error) => Gathered::of_failure(scan, error)?,
+        };
+        Ok(match gathered.missing.first().filter(|_| is_partial && pieces.len() > 1) {
+            // Only separate reads show which ranges are available.
+            Some(Missing { error, .. }) => {
+                Beginning { pieces, unpinned_by: Some(error.clone()), ..Beginning::default() }
+            }
+            None => Beginning { gathered, ..Beginning::default() },
+        })
+    }
+
+    /// Reads several pieces at a time.
+    async fn add_pieces(
+        &self,
+        mut all: Gathered,
+        pieces: Vec<Scan>,
+        reduce: &Reduce,
+        seen: &Session,
+        is_partial: bool,
+    ) -> Result<Gathered> {
+        let pieces = futures::stream::iter(pieces).map(|piece| self.reduce(piece, reduce, seen));
+        let mut pieces = pieces.buffer_unordered(self.ranges_at_once());
+        loop {
+            if let Some(missing) = all.missing.first().filter(|_| !is_partial) {
+                return Err(missing.error.clone());
+            }
+            let Some(piece) = pieces.next().await else { return Ok(all) };
+            all.merge(piece?, reduce)?;
         }
     }
 
@@ -214,7 +287,7 @@ impl Keyspace {
         let (mut gathered, mut next) = (Gathered::default(), Some(scan));
         while let Some(rest) = next {
             let (page, following) =
-                match self.reduce_page(&rest, PartKind::Ordinary, reduce, seen).await {
+                match self.reduce_page(&rest, rest.continuing_kind(), reduce, seen).await {
                     Ok(read) => read,
                     Err(error) => (Gathered::of_failure(&rest, error)?, None),
                 };

@@ -26,7 +26,8 @@ pub struct EntryPage {
     pub incomparable: u64,
     /// Likely mistakes in the filter.
     pub warnings: Vec<String>,
-    /// Whether the entries of this page are known to be those of one moment. The next page has another moment.
+    /// Whether the entries of this page are known to be those of one moment. The next page has another moment,
+    /// unless its scan [has this one](Scan::has_moment).
     pub snapshot: bool,
     /// Whether this causal scan may show a write without its dependencies. Unlike
     /// [`Receipt::not_closed`](crate::Receipt::not_closed), it needs no receipt.
@@ -76,6 +77,12 @@ impl Keyspace {
             return Ok(hit.map(EntryPage::new));
         }
         Ok(scan::run(self, scan, Entry::of_row).await?.map(EntryPage::new))
+    }
+
+    /// Makes the nodes keep the [moment](Scan::at_one_moment) of an unfinished scan for another 60 s. `next` is the scan
+    /// for its next page.
+    pub async fn keep_moment(&self, next: &Scan) -> Result<()> {
+        if next.has_moment() { next.touch_pin(self, true).await } else { Ok(()) }
     }
 
     /// Reads up to 128 keys of any ranges, and returns one result for each key, in the same order.

@@ -83,6 +83,8 @@ pub(crate) struct Call<'a> {
     pub(crate) conditional: bool,
     /// Bypasses the queue and the retry budget. Only a lock's background renewal does, so it has no span.
     pub(crate) is_urgent: bool,
+    /// Whether a second copy would take a pin that no page releases.
+    pub(crate) takes_pin: bool,
     pub(crate) ttl_ms: Option<u64>,
     /// Whether its failure may reset the client's session. Then the caller must see the error.
     pub(crate) may_reset_session: bool,
@@ -124,6 +126,7 @@ impl<'a> Call<'a> {
             write: false,
             conditional: false,
             is_urgent: false,
+            takes_pin: false,
             may_reset_session: true,
             ttl_ms: None,
             creates_keyspace: false,

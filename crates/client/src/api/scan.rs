@@ -40,6 +40,10 @@ pub struct Scan {
     filter: Vec<String>,
     timeout_per_request: bool,
     snapshot: bool,
+    /// Set if all pages must show one moment. Empty until the first page has named it.
+    pub(super) pin: Option<Bytes>,
+    /// Whether other scans read the same pin, so that the last page must not release it.
+    pub(super) keeps_pin: bool,
     origin: Origin,
 }
 
@@ -52,6 +56,8 @@ pub(crate) enum PartKind {
     Full,
     /// It has all requested rows as a snapshot, or fails.
     Snapshot,
+    /// At strict and sequential, it shows the moment of the scan's pin.
+    Pinned,
     /// An ordinary one with marks, for the conditions of a transaction.
     Marked,
 }
@@ -99,6 +105,8 @@ impl Scan {
             filter: Vec::new(),
             timeout_per_request: false,
             snapshot: false,
+            pin: None,
+            keeps_pin: false,
             origin: Origin::default(),
         }
     }
@@ -125,6 +133,21 @@ impl Scan {
     #[must_use]
     pub fn snapshot(self) -> Self {
         Self { snapshot: true, ..self }
+    }
+
+    /// At strict and sequential, reads all pages as they were at one moment, however large the span is.
+    ///
+    /// Nodes keep that moment for 60 s after each page, or after [`Keyspace::keep_moment`]. If they have lost it, a page
+    /// fails with [`Reason::PinLost`], and the scan must begin again. Read to the end, because a node keeps only 64
+    /// moments.
+    #[must_use]
+    pub fn at_one_moment(self) -> Self {
+        Self { pin: Some(Bytes::new()), ..self }
+    }
+
+    /// Whether this scan continues [at the moment](Scan::at_one_moment) of its earlier pages.
+    pub fn has_moment(&self) -> bool {
+        self.pin.as_ref().is_some_and(|pin| !pin.is_empty())
     }
 
     /// Ends a page once its keys and values reach this size. By default there is no limit.
@@ -242,7 +265,12 @@ impl Scan {
     /// Reads the next page from the handle's cache. `None` is a miss.
     pub(crate) fn read_cached(&self, keyspace: &Keyspace) -> Option<Answer<Scanned<Entry>>> {
         let cache = keyspace.options().cache.as_ref()?;
-        if self.reverse || self.keys_only || self.snapshot || self.has_filter() {
+        if self.reverse
+            || self.keys_only
+            || self.snapshot
+            || self.has_filter()
+            || self.pin.is_some()
+        {
             return None;
         }
         let (scan, limit) = (self.clone().narrowed().ok()??, self.limit.unwrap_or(LIMIT_DEFAULT));
@@ -271,6 +299,15 @@ impl Scan {
             return self.request(keyspace, &|_| self.whole(rows), reduce, started).await;
         }
         let level = |route: &Route| keyspace.options().level.or(route.default_level);
+        if kind == PartKind::Pinned {
+            let part = |route: &Route| self.pinned_part(route, level(route), rows);
+            let (served, page, rest) = self.request(keyspace, &part, reduce, started).await?;
+            if self.has_moment() && page.pin.is_empty() {
+                return Err(unexpected_reply("scan", false));
+            }
+            let pin = Some(page.pin.clone()).filter(|pin| !pin.is_empty());
+            return Ok((served, page, rest.map(|rest| Self { pin, ..rest })));
+        }
         let in_range = |route: &Route| v1::Scan {
             full_page: kind == PartKind::Full && level(route) == Some(Level::Strict),
             report_marks: kind == PartKind::Marked,
@@ -312,8 +349,11 @@ impl Scan {
             }),
             scan => Wire::Scan(scan),
         };
-        let call =
-            Call { target: self.target(), ..Call::read("scan", keyspace, &self.start, &operation) };
+        let call = Call {
+            target: self.target(),
+            takes_pin: self.pin.as_ref().is_some_and(Bytes::is_empty),
+            ..Call::read("scan", keyspace, &self.start, &operation)
+        };
         let mut served =
             keyspace.client().inner.run(&call, started, keyspace.deadline(started)).await?;
         let part = part(&served.route);
@@ -354,6 +394,34 @@ impl Scan {
             keys_only: self.keys_only,
             ..v1::Scan::default()
         }
+    }
+
+    /// The request for a page at one moment. A node without pins reads the first one as a full page.
+    fn pinned_part(&self, route: &Route, level: Option<Level>, rows: usize) -> v1::Scan {
+        if !self.has_moment() && level.is_some_and(|level| !level.writes_through_log()) {
+            return self.part(route, rows);
+        }
+        v1::Scan {
+            start: self.start.clone(),
+            end: self.end.clone(),
+            full_page: !self.has_moment() && level == Some(Level::Strict),
+            pin: self.pin.clone(),
+            keep_pin: self.keeps_pin,
+            ..self.part(route, rows)
+        }
+    }
+
+    /// The kind of request that continues this scan. Without a pin, several parts are no snapshot, so the cheapest kind
+    /// is enough.
+    pub(crate) fn continuing_kind(&self) -> PartKind {
+        if self.has_moment() { PartKind::Pinned } else { PartKind::Ordinary }
+    }
+
+    /// Reads at most one key, to renew the pin or else to release it.
+    pub(crate) async fn touch_pin(&self, keyspace: &Keyspace, keeps_pin: bool) -> Result<()> {
+        let end = if keeps_pin { self.end.clone() } else { Some(successor(&self.start)) };
+        let scan = Self { end, keys_only: true, filter: Vec::new(), keeps_pin, ..self.clone() };
+        scan.read_part(keyspace, PartKind::Pinned, 1, None, Instant::now()).await.map(drop)
     }
 
     /// The request for a snapshot of the first `rows` rows.
@@ -489,6 +557,9 @@ pub(crate) async fn run<T>(
     };
     let (mut kind, limit_default) = match scan.snapshot {
         true => (PartKind::Snapshot, usize::MAX),
+        false if scan.pin.is_some() && options.moment.is_none() => {
+            (PartKind::Pinned, LIMIT_DEFAULT)
+        }
         false => (PartKind::Full, LIMIT_DEFAULT),
     };
     let (limit, page_bytes) = (scan.limit.unwrap_or(limit_default), scan.page_bytes);
@@ -540,8 +611,7 @@ pub(crate) async fn run<T>(
             // Without progress, the loop would never end.
             return Err(unexpected_reply("scan", false));
         }
-        // A page of several parts is no snapshot, so the cheaper kind is enough.
-        (rest, kind) = (next, PartKind::Ordinary);
+        (kind, rest) = (next.continuing_kind(), next);
     }
 }
 

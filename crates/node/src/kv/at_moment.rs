@@ -50,6 +50,19 @@ pub(super) fn read<'a>(
     Box::pin(async move { Read { kv, command, request, keyspace, give_up }.serve().await })
 }
 
+/// The earliest moment for a read that the node [pins](super::read::pins).
+pub(super) async fn begin(
+    kv: &Kv,
+    command: &v1::Command,
+    request: &Request,
+    keyspace: &KeyspaceRecord,
+    give_up: Instant,
+) -> Result<Moment, Error> {
+    let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
+    let session = request.session.clone().unwrap_or_else(|| Token::new(cluster));
+    Read { kv, command, request, keyspace, give_up }.begin(&session).await
+}
+
 /// The result of a read that must run again.
 pub(super) fn empty_result(request: &Request) -> v1::reply::Result {
     match request.scan() {

@@ -11,9 +11,10 @@ use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::typed_value::Value as Typed;
 use latitude_storage::Lane;
-use latitude_types::{Aggregate, Error, Level, Reason};
+use latitude_types::{Aggregate, Error, KeyspaceId, Level, Reason};
 use tokio::time::{Instant, timeout_at};
 
+use crate::kv::Kv;
 use crate::kv::request::{Operation, Scan};
 use crate::kv::serve::{Answer, Serving};
 
@@ -67,32 +68,53 @@ impl Serving<'_> {
         &self,
         step: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let threads = (&*self.kv.host.engine, Lane::Background);
-        let done = self.kv.queries.run(threads, self.handle.record.keyspace, step);
-        timeout_at(self.give_up_at(), done).await.map_err(|_| {
-            let message = "the deadline passed while the query waited for others: retry, or use a longer timeout";
-            Error::new(Reason::DeadlineExceeded, message)
-        })
+        in_background(self.kv, self.handle.record.keyspace, self.give_up_at(), step).await
     }
 
     /// Replaces the rows of a page with the result of the request's query, if it has one.
     pub(super) async fn apply_query(&self, answer: &mut Answer) -> Result<(), Error> {
-        let (Some((scan, query)), v1::reply::Result::Scan(page)) =
-            (self.query(), &mut answer.result)
+        let (Some((scan, _)), v1::reply::Result::Scan(page)) = (self.query(), &mut answer.result)
         else {
             return Ok(());
         };
-        let (read, query, limit, reverse) =
-            (std::mem::take(page), Arc::clone(query), scan.limit, scan.reverse);
-        let keys_only = scan.keys_only;
-        *page = self.in_background(move || evaluate(read, &query, limit, reverse)).await??;
-        for row in page.rows.iter_mut().filter(|_| keys_only) {
-            (row.value, row.typed) = Default::default();
-        }
+        apply(self.kv, self.handle.record.keyspace, self.give_up_at(), scan, page).await?;
         answer.receipt.not_closed |=
             self.request.plan.level == Level::Causal && page.resume.is_some();
         Ok(())
     }
+}
+
+/// Runs a step of a query or of a long read when it is the turn of its keyspace.
+pub(super) async fn in_background<T: Send + 'static>(
+    kv: &Kv,
+    keyspace: KeyspaceId,
+    until: Instant,
+    step: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    let done = kv.queries.run((&*kv.host.engine, Lane::Background), keyspace, step);
+    timeout_at(until, done).await.map_err(|_| {
+        let message =
+            "the deadline passed while the query waited for others: retry, or use a longer timeout";
+        Error::new(Reason::DeadlineExceeded, message)
+    })
+}
+
+/// Replaces the rows of a page with the result of its scan's query, if it has one.
+pub(super) async fn apply(
+    kv: &Kv,
+    keyspace: KeyspaceId,
+    until: Instant,
+    scan: &Scan,
+    page: &mut v1::ScanResult,
+) -> Result<(), Error> {
+    let Some(query) = scan.query.clone() else { return Ok(()) };
+    let (read, limit, reverse) = (std::mem::take(page), scan.limit, scan.reverse);
+    let evaluated = move || evaluate(read, &query, limit, reverse);
+    *page = in_background(kv, keyspace, until, evaluated).await??;
+    for row in page.rows.iter_mut().filter(|_| scan.keys_only) {
+        (row.value, row.typed) = Default::default();
+    }
+    Ok(())
 }
 
 fn evaluate(

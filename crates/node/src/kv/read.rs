@@ -9,6 +9,7 @@ mod gaps;
 pub(super) mod locks;
 pub(super) mod page;
 pub(super) mod past;
+pub(super) mod pins;
 mod rewind;
 mod sequential;
 mod staleness;

@@ -35,6 +35,7 @@ use crate::host::clock::with_deadline;
 use crate::host::stages::Stage;
 use crate::kv::deadlines::give_up_at;
 use crate::kv::own_writes::with_own_writes;
+use crate::kv::read::pins;
 use crate::kv::request::{Operation, Request, WriteId, keyspace_of, timeout_of};
 use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
@@ -183,6 +184,9 @@ async fn route(
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
+    if pins::has_pin(command) {
+        return pins::read(kv, command, request, keyspace, started).await;
+    }
     if command.moment.is_some() {
         if !request.moment.as_ref().is_some_and(|moment| moment.is_for_one_range) {
             return at_moment::read(kv, command, request, keyspace, started).await;

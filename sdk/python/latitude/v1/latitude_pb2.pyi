@@ -705,12 +705,14 @@ class Row(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
 class Scan(_message.Message):
-    __slots__ = ["end", "full_page", "keys_only", "limit", "max_bytes", "report_folded", "report_marks", "reverse", "snapshot", "start"]
+    __slots__ = ["end", "full_page", "keep_pin", "keys_only", "limit", "max_bytes", "pin", "report_folded", "report_marks", "reverse", "snapshot", "start"]
     END_FIELD_NUMBER: _ClassVar[int]
     FULL_PAGE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_PIN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    PIN_FIELD_NUMBER: _ClassVar[int]
     REPORT_FOLDED_FIELD_NUMBER: _ClassVar[int]
     REPORT_MARKS_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
@@ -718,23 +720,26 @@ class Scan(_message.Message):
     START_FIELD_NUMBER: _ClassVar[int]
     end: bytes
     full_page: bool
+    keep_pin: bool
     keys_only: bool
     limit: int
     max_bytes: int
+    pin: bytes
     report_folded: bool
     report_marks: bool
     reverse: bool
     snapshot: bool
     start: bytes
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ..., report_folded: bool = ..., full_page: bool = ..., snapshot: bool = ..., report_marks: bool = ...) -> None: ...
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., max_bytes: _Optional[int] = ..., report_folded: bool = ..., full_page: bool = ..., snapshot: bool = ..., report_marks: bool = ..., pin: _Optional[bytes] = ..., keep_pin: bool = ...) -> None: ...
 
 class ScanResult(_message.Message):
-    __slots__ = ["aggregate", "bytes_read", "folded_to", "incomparable", "marks", "resume", "rows", "skipped", "snapshot", "warnings"]
+    __slots__ = ["aggregate", "bytes_read", "folded_to", "incomparable", "marks", "pin", "resume", "rows", "skipped", "snapshot", "warnings"]
     AGGREGATE_FIELD_NUMBER: _ClassVar[int]
     BYTES_READ_FIELD_NUMBER: _ClassVar[int]
     FOLDED_TO_FIELD_NUMBER: _ClassVar[int]
     INCOMPARABLE_FIELD_NUMBER: _ClassVar[int]
     MARKS_FIELD_NUMBER: _ClassVar[int]
+    PIN_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
@@ -745,12 +750,13 @@ class ScanResult(_message.Message):
     folded_to: int
     incomparable: int
     marks: _containers.RepeatedCompositeFieldContainer[SpanMark]
+    pin: bytes
     resume: bytes
     rows: _containers.RepeatedCompositeFieldContainer[Row]
     skipped: int
     snapshot: bool
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ..., aggregate: _Optional[_Union[Aggregate, _Mapping]] = ..., skipped: _Optional[int] = ..., bytes_read: _Optional[int] = ..., folded_to: _Optional[int] = ..., incomparable: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., snapshot: bool = ..., marks: _Optional[_Iterable[_Union[SpanMark, _Mapping]]] = ...) -> None: ...
+    def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., resume: _Optional[bytes] = ..., aggregate: _Optional[_Union[Aggregate, _Mapping]] = ..., skipped: _Optional[int] = ..., bytes_read: _Optional[int] = ..., folded_to: _Optional[int] = ..., incomparable: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., snapshot: bool = ..., marks: _Optional[_Iterable[_Union[SpanMark, _Mapping]]] = ..., pin: _Optional[bytes] = ...) -> None: ...
 
 class SetAdd(_message.Message):
     __slots__ = ["element", "key"]

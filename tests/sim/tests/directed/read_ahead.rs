@@ -94,8 +94,6 @@ fn idle_ranges_share_one_round_trip_up_to_the_limit_of_a_page() {
                     false => keys.scan(scan).await?.value.rows.len(),
                 };
                 let took = script.host.now() - began;
-                // A sequential count is no snapshot, so the SDK sends a request for each range, 32 at a time.
-                let rounds = if counts && level == Level::Sequential { 3 } else { rounds };
                 ensure!(
                     rows == ranges && took < (rounds + 1) * ROUND_TRIP,
                     "{level}, counts {counts}: {rows} rows in {took:?}"

@@ -5,6 +5,7 @@
 
 mod cuts;
 mod moments;
+mod pins;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -59,6 +59,7 @@ impl Run<'_> {
         self.client.hedges.is_some()
             && self.attempts == 1
             && !self.call.write
+            && !self.call.takes_pin
             && self.moment().is_none()
             && !self.wants_leader(route)
     }
