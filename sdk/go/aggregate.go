@@ -11,7 +11,11 @@ import (
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
-const topMax = 1000
+const (
+	topMax = 1000
+	// aggregateRunsMax is the most times that an aggregate begins, if nodes lose its moment.
+	aggregateRunsMax = 3
+)
 
 // An Aggregate summarizes the rows that match a filter.
 type Aggregate struct {
@@ -76,8 +80,8 @@ func (c *Client) Count(ctx context.Context, prefix string, opts ...Option) (uint
 	return total.Count, err
 }
 
-// Aggregate summarizes the keys with a prefix on the nodes. Each page is a read of its own. It takes
-// [Sum], [Min], [Max], [Top], [Where], [Start], [End] and [Snapshot].
+// Aggregate summarizes the keys with a prefix on the nodes. At strict and sequential, the rows are those
+// of one moment. It takes [Sum], [Min], [Max], [Top], [Where], [Start], [End] and [Snapshot].
 func (c *Client) Aggregate(ctx context.Context, prefix string, opts ...Option) (Aggregate, error) {
 	return c.aggregate(ctx, prefix, opts, reduceOptions)
 }
@@ -88,9 +92,23 @@ func (c *Client) aggregate(ctx context.Context, prefix string, opts []Option, ta
 		return Aggregate{}, err
 	}
 	c = c.pinned()
+	whole := o.cursor(prefix)
+	if !o.snapshot {
+		whole.pin = []byte{}
+	}
+	for runs := 1; ; runs++ {
+		total, err := c.aggregateOnce(ctx, whole, o)
+		if runs == aggregateRunsMax || !errors.Is(err, Reason("PIN_LOST")) {
+			return total, err
+		}
+	}
+}
+
+// aggregateOnce reads all pages once.
+func (c *Client) aggregateOnce(ctx context.Context, unread cursor, o *options) (Aggregate, error) {
 	total := Aggregate{Sum: numberOf(nil), Snapshot: true}
 	reduce := &pb.Reduction{Sum: o.sum, Min: o.min, Max: o.max, Top: uint32(o.top), TopBy: o.topBy}
-	for unread := o.cursor(prefix); !unread.isDone(); {
+	for !unread.isDone() {
 		start := unread.start
 		reply, isSnapshot, err := c.nextPage(ctx, &unread, reduce, o)
 		if failed := (*Error)(nil); errors.As(err, &failed) {

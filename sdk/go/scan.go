@@ -49,6 +49,8 @@ type cursor struct {
 	limit                          int
 	// notClosed is true if the pages so far may lack a dependency.
 	notClosed bool
+	// pin is not nil if the pages must show one moment. It is empty until the first page has named that.
+	pin []byte
 }
 
 // cursor warns if the options allow no row.
@@ -97,8 +99,8 @@ func (c *Client) nextPage(ctx context.Context, unread *cursor, reduce *pb.Reduct
 		rows = unread.limit
 	}
 	scan := unread.request(rows)
-	// Two pages are never one snapshot, so later ones need not be full.
-	scan.Snapshot, scan.FullPage = o.snapshot, isFirst && !o.snapshot
+	// Without a pin, two pages are never one snapshot, so later ones need not be full.
+	scan.Snapshot, scan.FullPage, scan.Pin = o.snapshot, isFirst && !o.snapshot, unread.pin
 	command := scanCommand(scan)
 	if len(o.filter) > 0 || reduce != nil {
 		command.Operation = &pb.Command_Query{Query: &pb.Query{Scan: scan, Filter: o.filter, Reduce: reduce}}
@@ -108,6 +110,9 @@ func (c *Client) nextPage(ctx context.Context, unread *cursor, reduce *pb.Reduct
 	}
 	page := reply.GetScan()
 	unread.advance(page, len(page.GetRows()))
+	if unread.pin = page.GetPin(); len(unread.pin) == 0 {
+		unread.pin = nil
+	}
 	if o.snapshot && !unread.isDone() {
 		return nil, false, newError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
 	}
@@ -116,7 +121,7 @@ func (c *Client) nextPage(ctx context.Context, unread *cursor, reduce *pb.Reduct
 		unread.notClosed = unread.notClosed || receipt.NotClosed || (!isFirst && receipt.LevelGiven == pb.Level_LEVEL_CAUSAL)
 		receipt.NotClosed = unread.notClosed
 	}
-	return reply, isFirst && page.GetSnapshot() && unread.isDone(), nil
+	return reply, unread.pin != nil || (isFirst && page.GetSnapshot() && unread.isDone()), nil
 }
 
 // readPage sends one scan with the defaults of the handle.

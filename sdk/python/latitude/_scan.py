@@ -12,6 +12,8 @@ from .v1 import latitude_pb2 as pb
 
 ReadPage = Callable[[pb.Scan], Awaitable[pb.Reply]]
 
+# The most times that an aggregate begins, if nodes lose its moment.
+RUNS_MAX = 3
 _PAGE_ROWS = 1000
 # The most rows of a snapshot, and of a scan in a transaction.
 _ROWS_MAX = 10_000
@@ -53,23 +55,32 @@ def select(prefix: Data, start: Data, end: Data | None, limit: int | None = None
     return span
 
 
-async def pages(read: ReadPage, scan: Scan, *, snapshot: bool) -> AsyncIterator[tuple[pb.Reply, bool]]:
-    """Yields each page, and whether the whole scan is a snapshot. With `snapshot`, it fails unless that is so."""
+async def pages(
+    read: ReadPage, scan: Scan, *, snapshot: bool, pinned: bool = False
+) -> AsyncIterator[tuple[pb.Reply, bool]]:
+    """Yields each page, and whether the whole scan is a snapshot.
+
+    With `snapshot`, it fails unless one page has all rows. With `pinned`, the nodes keep one moment for all pages.
+    """
     is_first, not_closed = True, False
+    pin = b"" if pinned and not snapshot else None
     while not scan.is_done:
         # A snapshot with the limit 0 has all rows.
         most, default = (_ROWS_MAX, 0) if snapshot else (_PAGE_ROWS, _PAGE_ROWS)
         request = scan.request(scan.limit if scan.limit and scan.limit <= most else default)
-        # Two pages are never one snapshot, so later ones need not be full.
+        # Without a pin, two pages are never one snapshot, so later ones need not be full.
         request.snapshot, request.full_page = snapshot, is_first and not snapshot
+        if pin is not None:
+            request.pin = pin
         reply = await read(request)
+        pin = reply.scan.pin or None
         scan = scan.rest(reply.scan, len(reply.scan.rows))
         if snapshot and not scan.is_done:
             raise LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys")
         # A node cannot know that a last page had others before it.
         if not_closed or (not is_first and Receipt(reply.receipt).level == "causal"):
             reply.receipt.not_closed = True
-        yield reply, is_first and reply.scan.snapshot and scan.is_done
+        yield reply, pin is not None or (is_first and reply.scan.snapshot and scan.is_done)
         is_first, not_closed = False, reply.receipt.not_closed
 
 

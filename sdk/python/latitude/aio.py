@@ -233,7 +233,10 @@ class Client:
         snapshot: bool = False,
         **options: Unpack[Options],
     ) -> Aggregate:
-        """Aggregates the rows of a `scan` on the nodes. A field is a JSON pointer, or "" for the whole value."""
+        """Aggregates the rows of a `scan` on the nodes. A field is a JSON pointer, or "" for the whole value.
+
+        At strict and sequential, the rows are those of one moment.
+        """
         if not 0 <= top <= 1000:
             raise invalid("`top` must be from 0 to 1000")
         if top_by and not top:
@@ -652,11 +655,20 @@ class Client:
                 message = f"the keys from {page.start!r} cannot be read: {error.message}"
                 raise LatitudeError(error.reason, message) from None
 
-        total = Aggregate(snapshot=True)
-        async for reply, is_snapshot in _scan.pages(read, Scan(span), snapshot=snapshot):
-            add_page(total, reply.scan, reduce.top)
-            total.snapshot, total.not_closed = is_snapshot, reply.receipt.not_closed
-        return total
+        async def run() -> Aggregate:
+            total = Aggregate(snapshot=True)
+            async for reply, is_snapshot in _scan.pages(read, Scan(span), snapshot=snapshot, pinned=True):
+                add_page(total, reply.scan, reduce.top)
+                total.snapshot, total.not_closed = is_snapshot, reply.receipt.not_closed
+            return total
+
+        for _ in range(_scan.RUNS_MAX - 1):
+            try:
+                return await run()
+            except LatitudeError as error:
+                if error.reason != "PIN_LOST":
+                    raise
+        return await run()
 
     async def _run_together(self, commands: list[pb.Command], given: Defaults) -> list[Entry | Written | LatitudeError]:
         deadline = self._deadline(given)

@@ -64,6 +64,8 @@ import { Watch } from "./watch.js";
 const TIMEOUT_MS = 10_000;
 // The commands of a batch that are in flight together.
 const BATCH_WINDOW = 256;
+/** The most times that an aggregate begins, if nodes lose its moment. */
+const AGGREGATE_RUNS_MAX = 3;
 const TOP_MAX = 1000;
 // The least default timeout of admin calls. The ranges of a new keyspace must elect leaders.
 const ADMIN_TIMEOUT_MS = 30_000;
@@ -231,7 +233,7 @@ export class Client {
     return (await this.#aggregate(prefix, options)).count;
   }
 
-  /** Aggregates on the nodes. Each page is a read of its own. */
+  /** Aggregates on the nodes. At strict and sequential, the rows are those of one moment. */
   async aggregate(prefix: Data = "", options: AggregateOptions = {}): Promise<Aggregate> {
     checkOptions("aggregate", options);
     return this.#aggregate(prefix, options);
@@ -244,13 +246,20 @@ export class Client {
     const query = { filter: [where].flat(), reduce: { sum, min, max, top, topBy } };
     const pinned = this.#pinned();
     const read = (scan: pb.Scan) => pinned.#execute({ operation: { case: "query", value: { ...query, scan } } }, options);
-    const total = serializable(emptyAggregate());
-    for await (const { reply, result, isSnapshot } of pages(read, select(prefix, { start, end }), options.snapshot)) {
-      addPage(total, result, top);
-      total.snapshot = isSnapshot;
-      total.notClosed = reply.receipt?.notClosed ?? false;
+    const scan = select(prefix, { start, end });
+    for (let runs = 1; ; runs++) {
+      const total = serializable(emptyAggregate());
+      try {
+        for await (const { reply, result, isSnapshot } of pages(read, scan, options.snapshot, true)) {
+          addPage(total, result, top);
+          total.snapshot = isSnapshot;
+          total.notClosed = reply.receipt?.notClosed ?? false;
+        }
+        return total;
+      } catch (error) {
+        if (!(error instanceof LatitudeError && error.reason === "PIN_LOST" && runs < AGGREGATE_RUNS_MAX)) throw error;
+      }
     }
-    return total;
   }
 
   /**

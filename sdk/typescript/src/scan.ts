@@ -48,15 +48,18 @@ export function select(prefix: Data, options: Rows): Scan {
   return { ...keys, reverse, keysOnly, limit: options.limit === undefined ? Infinity : natural(options.limit, "limit") };
 }
 
-/** With `snapshot`, it fails unless the whole scan is one. */
-export async function* pages(read: ReadPage, scan: Scan, snapshot = false): AsyncGenerator<Page, void> {
+/** With `snapshot`, it fails unless one page has all rows. With `pinned`, the nodes keep one moment for all pages. */
+export async function* pages(read: ReadPage, scan: Scan, snapshot = false, pinned = false): AsyncGenerator<Page, void> {
   let notClosed = false;
+  let pin: Uint8Array | undefined = pinned && !snapshot ? EMPTY : undefined;
   for (let isFirst = true; !isDone(scan); isFirst = false) {
     // A snapshot with the limit 0 has all rows.
     const limit = snapshot ? (scan.limit > ROWS_MAX ? 0 : scan.limit) : Math.min(scan.limit, PAGE_ROWS);
-    // Two pages are never one snapshot, so later ones need not be full.
-    const reply = await read(create(pb.ScanSchema, { ...scan, limit, snapshot, fullPage: isFirst && !snapshot }));
-    const result = resultOf(reply, "scan");
+    // Without a pin, two pages are never one snapshot, so later ones need not be full.
+    const fullPage = isFirst && !snapshot;
+    const reply: pb.Reply = await read(create(pb.ScanSchema, { ...scan, limit, snapshot, fullPage, pin }));
+    const result: pb.ScanResult = resultOf(reply, "scan");
+    pin = result.pin.length > 0 ? result.pin : undefined;
     scan = rest(scan, result, result.rows.length);
     if (snapshot && !isDone(scan)) {
       throw new LatitudeError("BATCH_TOO_LARGE", "the snapshot does not fit one page: read fewer keys");
@@ -66,7 +69,7 @@ export async function* pages(read: ReadPage, scan: Scan, snapshot = false): Asyn
       notClosed ||= reply.receipt.notClosed || (!isFirst && reply.receipt.levelGiven === Level.CAUSAL);
       reply.receipt.notClosed = notClosed;
     }
-    yield { reply, result, isSnapshot: isFirst && result.snapshot && isDone(scan) };
+    yield { reply, result, isSnapshot: pin !== undefined || (isFirst && result.snapshot && isDone(scan)) };
   }
 }
 

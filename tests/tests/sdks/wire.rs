@@ -6,6 +6,7 @@ mod later_writes;
 mod load;
 mod moments;
 mod not_closed;
+mod pins;
 mod recovery;
 mod search;
 mod sessions;
@@ -441,6 +442,7 @@ async fn check(sdk: Sdk, fault: Option<&str>) -> Result<()> {
         .await?;
     let mut scene = Scene::start(sdk, fault).await?;
     not_closed::the_flag_reaches_the_caller(&mut scene).await?;
+    pins::an_aggregate_keeps_its_pin(&mut scene).await?;
     superseded::the_flag_reaches_the_caller(&mut scene).await?;
     large_messages_pass(scene).await
 }
