@@ -154,7 +154,7 @@ impl Kv {
         *self.missing_cause.lock() = Some((Instant::now(), error.clone()));
     }
 
-    /// The time at which a causal or eventual read hides due registers. A node whose clock is out of sync uses only
+    /// The time at which a causal or eventual read hides due keys. A node whose clock is out of sync uses only
     /// the session's clock.
     fn expiry_time(&self, of_session: Timestamp) -> Timestamp {
         if self.cluster.peers.is_unsynced() {

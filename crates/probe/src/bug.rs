@@ -124,6 +124,16 @@ bugs! {
     ExpiredFoldSkipped = "expired-fold-skipped",
     /// A fold leaves an expired register in the base.
     ExpiredFoldShown = "expired-fold-shown",
+    /// Reads return a due key of another type than register until every origin is folded up to its expiry.
+    DueLifeServed = "due-life-served",
+    /// A write after the expiry of a set or a counter continues the expired value.
+    EndedLifeContinued = "ended-life-continued",
+    /// The first write after the expiry of a set or a counter drops the hidden content.
+    EarlierLifeDropped = "earlier-life-dropped",
+    /// A delete, a remove or a reset leaves the hidden content of an expired key.
+    HiddenContentKept = "hidden-content-kept",
+    /// The hidden content of an expired key is dropped without a wait for the origins.
+    HiddenLifeDroppedEarly = "hidden-life-dropped-early",
     /// A client counts the time of a lock from the reply, not from its first request.
     GuardFromReply = "guard-from-reply",
     /// A watch catches up without a reset, although tombstones after its mark were dropped.

@@ -33,7 +33,7 @@ pub struct ChangePage {
     pub last_change: CommitTimestamp,
     /// The dependencies of the deleted keys among them.
     pub deps: Dependencies,
-    /// The latest expiry among the registers that the reader has hidden.
+    /// The latest expiry among the keys that the reader has hidden.
     pub hidden: Timestamp,
     /// The approximate number of bytes read.
     pub work: usize,

@@ -15,6 +15,7 @@
 use latitude_crdt::{
     CONTENT_LEN_MAX, Content, Element, Ids, MergeError, Op, Outcome, State, ValueType, Write,
 };
+use latitude_probe::InjectedBug;
 use latitude_types::{Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
@@ -37,9 +38,21 @@ struct Life {
     end: Option<Timestamp>,
     /// The sum of a counter that exists.
     sum: Option<i128>,
+    /// Whether a write after its end has found content in it. It then keeps its end even if that content is deleted,
+    /// so that a late write without a TTL still expires with it.
+    has_expired: bool,
 }
 
 impl Life {
+    fn new(start: Timestamp, end: Option<Timestamp>) -> Self {
+        Self { start, end, sum: None, has_expired: false }
+    }
+
+    fn set_end(&mut self, end: Option<Timestamp>) {
+        self.has_expired &= self.end == end;
+        self.end = end;
+    }
+
     fn has_ended(&self, now: Timestamp) -> bool {
         self.end.is_some_and(|end| end <= now)
     }
@@ -50,7 +63,7 @@ impl Life {
 pub(crate) struct Head {
     /// The start of the life that the row shows. Zero if there is none, or if the row is older than these rules.
     shown_since: Timestamp,
-    /// The other lives. The first has content.
+    /// The other lives. The first has ended.
     hidden: Vec<Life>,
 }
 
@@ -74,7 +87,7 @@ impl ValueRow {
         head.map(|(head, _)| head.hidden).unwrap_or_default()
     }
 
-    /// The end of the oldest life whose content the row keeps hidden.
+    /// The end of the oldest life that the row keeps hidden.
     pub fn hidden_since(&self) -> Option<Timestamp> {
         self.hidden_lives().first()?.end
     }
@@ -99,7 +112,7 @@ impl ValueRow {
 /// All lives of a key.
 #[derive(Default)]
 pub(crate) struct Lives {
-    /// Ascending and disjoint. A life without content stays only while it may join earlier content to a later life.
+    /// Ascending and disjoint. A life without content stays if it has expired, or may extend an earlier one.
     lives: Vec<Life>,
     /// The elements of all lives, by name and then id.
     elements: Vec<Element>,
@@ -118,9 +131,10 @@ impl Lives {
         };
         let version = Some(row.version);
         let mut all = Self { lives: head.hidden, elements, version, now: Timestamp::ZERO };
-        let last_hidden = (0..all.lives.len()).rfind(|at| all.has_content(*at));
+        let last_hidden =
+            (0..all.lives.len()).rfind(|at| all.lives[*at].has_expired || all.has_content(*at));
         all.now = last_hidden.and_then(|at| all.lives[at].end).unwrap_or_default();
-        let shown = Life { start: head.shown_since, end: row.stored_expiry(), sum: None };
+        let shown = Life::new(head.shown_since, row.stored_expiry());
         match std::mem::take(&mut row.content) {
             Content::Deleted | Content::Plain(_) => {}
             Content::Counter(sum) => all.lives.push(Life { sum: Some(sum), ..shown }),
@@ -182,7 +196,9 @@ impl Lives {
         let own_end = ttl_ms.map(|ttl_ms| time.plus_ms(ttl_ms));
         let is_latest = self.version < Some(write.time());
         let found = write.logged.and_then(|_| self.shown()).or_else(|| self.life_at(time));
-        let was_empty = found.is_none_or(|at| !self.has_content(at));
+        let found = found.or_else(|| self.injected_life());
+        self.mark_expired(time);
+        let was_empty = found.is_none_or(|at| !self.lives[at].has_expired && !self.has_content(at));
         // The key has expired between this write and the latest one, so the write ends the first part of its life.
         let divided = found.filter(|at| self.outlasts(*at, own_end));
         let joined = found.filter(|_| divided.is_none());
@@ -193,14 +209,14 @@ impl Lives {
             let at = joined.unwrap_or_else(|| self.begin(time, divided));
             self.lives[at].sum = sum;
             let (end, has_content) = (self.lives[at].end, self.has_content(at));
-            self.lives[at].end = match own_end {
+            self.lives[at].set_end(match own_end {
                 Some(_) if is_latest => own_end,
                 // An earlier write that is merged late can only extend a life.
                 Some(_) => end.max(own_end),
                 // A key that was empty had no expiry.
                 None if was_empty && has_content => None,
                 None => end,
-            };
+            });
             if has_content || self.lives[at].end.is_some() {
                 self.join_overlapping(at);
             }
@@ -213,6 +229,7 @@ impl Lives {
     /// oldest ones that exceed the limits. Returns whether it has dropped any.
     pub(crate) fn drop_hidden(&mut self, folded: Timestamp) -> bool {
         let count = self.lives.len();
+        let folded = if InjectedBug::HiddenLifeDroppedEarly.is_on() { self.now } else { folded };
         while let Some(oldest) = self.lives.first()
             && oldest.has_ended(self.now)
             && (oldest.has_ended(folded) || self.exceeds_limits())
@@ -223,6 +240,20 @@ impl Lives {
             self.drop_needless();
         }
         self.lives.len() < count
+    }
+
+    /// Marks the lives that have ended with content before a write at `time`.
+    fn mark_expired(&mut self, time: Timestamp) {
+        for at in 0..self.lives.len() {
+            if !self.lives[at].has_expired && self.lives[at].has_ended(time) {
+                self.lives[at].has_expired = self.has_content(at);
+            }
+        }
+    }
+
+    /// With the bug, a write continues the last life although that has ended.
+    fn injected_life(&self) -> Option<usize> {
+        self.lives.len().checked_sub(1).filter(|_| InjectedBug::EndedLifeContinued.is_on())
     }
 
     /// The newest hidden content always stays, because a full key alone has more than the limit.
@@ -245,6 +276,11 @@ impl Lives {
         sum: Option<i128>,
         ids: &mut I,
     ) -> Result<(Outcome, Option<i128>), MergeError<I::Error>> {
+        let mut spared = Vec::new();
+        if InjectedBug::HiddenContentKept.is_on() {
+            let since = self.shown().map_or(Timestamp::MAX, |at| self.lives[at].start);
+            spared.extend(self.elements.extract_if(.., |element| element.time().time < since));
+        }
         let content = match sum {
             Some(sum) => Content::Counter(sum),
             None if self.elements.is_empty() => Content::Deleted,
@@ -262,6 +298,7 @@ impl Lives {
             Content::Live(elements) => self.elements = elements,
             Content::Deleted | Content::Plain(_) => {}
         }
+        self.add_elements(spared);
         Ok((outcome, None))
     }
 
@@ -271,7 +308,12 @@ impl Lives {
             Some(at) => (at, self.lives[at].start),
             None => (self.lives.partition_point(|life| life.start <= time), time),
         };
-        self.lives.insert(at, Life { start, end: None, sum: None });
+        self.lives.insert(at, Life::new(start, None));
+        if InjectedBug::EarlierLifeDropped.is_on() {
+            self.lives.drain(..at);
+            self.elements.retain(|element| element.time().time >= start);
+            return 0;
+        }
         at
     }
 
@@ -287,7 +329,8 @@ impl Lives {
                 return;
             }
             let sum = life.sum.into_iter().chain(next.sum).reduce(i128::wrapping_add);
-            self.lives[at] = Life { start: life.start, end: life.end.max(next.end), sum };
+            let last = if life.end > next.end { life } else { next };
+            self.lives[at] = Life { start: life.start, sum, ..last };
             self.lives.remove(at + 1);
         }
     }
@@ -298,12 +341,12 @@ impl Lives {
             && end.zip(self.version).is_some_and(|(end, latest)| end <= latest.time)
     }
 
-    /// Drops the lives without content that cannot extend earlier content.
+    /// Drops the lives without content that have no effect on a late write.
     fn drop_needless(&mut self) {
         let mut at = 0;
         while let Some(life) = self.lives.get(at) {
             let may_extend = at > 0 && life.end.is_some_and(|end| end != NEVER);
-            if may_extend || self.has_content(at) {
+            if may_extend || life.has_expired || self.has_content(at) {
                 at += 1;
             } else {
                 self.lives.remove(at);
@@ -314,7 +357,7 @@ impl Lives {
     fn add_elements(&mut self, elements: Vec<Element>) {
         if self.elements.is_empty() {
             self.elements = elements;
-        } else {
+        } else if !elements.is_empty() {
             self.elements.extend(elements);
             self.elements.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         }

@@ -223,7 +223,11 @@ impl<'a> Reader<'a> {
         // A merge adds and removes each element by its own id, so the omitted ones affect no other.
         let row =
             self.stored_shared(key)?.map(|row| match row.content.named_by(op, unmerged_len) {
-                Some(content) => {
+                Some(mut content) => {
+                    if content == Content::Deleted && row.exists() && row.expires().is_some() {
+                        // An empty key would lose its expiry in a merge.
+                        content = Content::Live(row.content.elements()[..1].to_vec());
+                    }
                     let (extensions, deps) = (row.extensions.clone(), row.deps.clone());
                     ValueRow { content, extensions, deps, ..*row }
                 }

@@ -13,7 +13,7 @@ use crate::step::Abort;
 pub(crate) struct SpanReport {
     /// The index of the first condition on a span that failed, and the reason.
     pub(crate) failure: Option<(u32, Abort)>,
-    /// The earliest expiry of a register in each condition's span. A register becomes due without any entry.
+    /// The earliest expiry in each condition's span. A key becomes due without any entry.
     pub(crate) expiries: BTreeMap<u32, Timestamp>,
     /// The keys that the snapshot had locked for a write, and those that later proposals write.
     pub(crate) keys: BTreeSet<Key>,

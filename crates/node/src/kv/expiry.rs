@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::RELEASE_0_7_LEVEL;
+use latitude_probe::InjectedBug;
 use latitude_range::{Body, Expire, ValueType};
 use latitude_storage::{Lane, key, offload};
 use latitude_types::{Error, Key, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
@@ -109,6 +110,7 @@ impl Kv {
 pub(super) fn applies_to_reads(kv: &Kv, value_type: ValueType) -> bool {
     value_type == ValueType::Register
         || kv.cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL
+            && !InjectedBug::DueLifeServed.is_on()
 }
 
 /// Expires keys until the node stops.

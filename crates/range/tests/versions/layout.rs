@@ -172,12 +172,16 @@ fn the_layout_of_the_entry_that_makes_folds_replace_dependencies_never_changes()
 fn the_layouts_of_lives_and_of_their_rules_never_change() {
     let switch = entry(9, Body::RaiseRules(LIVES_RULES));
     assert_eq!(hex::encode(switch.encode()), "011180808012010401108004");
-    // The shown life starts at 9, and one from 7 to 9 is hidden. Its sum or its elements follow.
+    // The shown life starts at 9, and one from 7 to 9 is hidden. Its sum, its mark and the elements follow.
     let head = "80808012018080800e0180808012";
     let element = format!("8080800e{}0700018080800e0100016100", "07".repeat(16));
     for (value_type, op, extensions) in [
-        (ValueType::Counter, Op::Add { amount: 5 }, format!("011c11{head}010a00")),
-        (ValueType::Set, Op::SetAdd { element: "a".into() }, format!("011c30{head}0001{element}")),
+        (ValueType::Counter, Op::Add { amount: 5 }, format!("011c12{head}010a0100")),
+        (
+            ValueType::Set,
+            Op::SetAdd { element: "a".into() },
+            format!("011c31{head}000101{element}"),
+        ),
     ] {
         let mut log = Log::new(value_type);
         log.apply(2, switch.body.clone());

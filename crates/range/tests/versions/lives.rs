@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use latitude_range::{Content, LIVES_RULES};
+use latitude_range::{Content, LIVES_RULES, Value};
 use proptest::prelude::*;
 
 use super::*;
@@ -102,6 +102,34 @@ fn a_delete_takes_hidden_content() {
         log.fold(300, &[delta(190, write(1), Some(1_000))]);
         assert_eq!(shown(&log), [1]);
     });
+}
+
+#[test]
+fn a_late_write_without_a_ttl_also_expires_with_a_life_that_was_deleted_after_its_end() {
+    for_each_expired(|mut log, write| {
+        log.write(250, "k", Op::Delete, None);
+        log.write(260, "k", write(1), None);
+        let late = [delta(190, write(2), None)];
+        assert_eq!(numbers(log.read_with(270, &late)), [1].into());
+        log.fold(300, &late);
+        assert_eq!((shown(&log), log.row("k").unwrap().expires()), (vec![1], None));
+        log.expire(310);
+        assert_eq!(log.row("k").unwrap().hidden_since(), None);
+    });
+}
+
+#[test]
+fn a_late_put_of_a_field_loses_to_the_put_of_a_later_life() {
+    let put =
+        |field: u8, value: u8| Op::MapPut { field: vec![field].into(), value: vec![value].into() };
+    let mut log = with_lives(ValueType::Map);
+    log.write(100, "k", put(0, 1), Some(100));
+    log.write(110, "k", put(1, 1), None);
+    log.write(250, "k", put(0, 3), Some(100));
+    log.fold(300, &[delta(190, put(0, 2), Some(100))]);
+    let fields =
+        [(0u8, 3u8), (1, 1)].map(|(field, value)| (vec![field].into(), vec![value].into()));
+    assert_eq!(log.row("k").unwrap().read(ValueType::Map), Value::Map(fields.into()));
 }
 
 #[test]
@@ -238,6 +266,8 @@ struct History {
     unfolded: [VecDeque<(Known, Delta)>; 2],
     /// The writes that the log has got since its last delete.
     logged: BTreeSet<Known>,
+    /// The earlier ones. Their TTLs may still extend the life of a write that the delete has not seen.
+    deleted: BTreeSet<Known>,
 }
 
 impl History {
@@ -273,11 +303,14 @@ impl History {
     }
 
     fn check(&self, row: Option<ValueRow>, writes: &BTreeSet<Known>, now: u64) {
-        let [least, most] = [true, false].map(|shortens| {
-            let alive = since_last_expiry(writes, now, shortens).into_iter();
-            let is_flag = self.value_type == ValueType::Flag;
-            alive.map(|number| if is_flag { 0 } else { number }).collect::<BTreeSet<_>>()
-        });
+        let [least, most] =
+            [(writes, true), (&(writes | &self.deleted), false)].map(|(all, shortens)| {
+                let alive = since_last_expiry(all, now, shortens).into_iter();
+                let alive =
+                    alive.filter(|number| writes.iter().any(|known| known.number == *number));
+                let is_flag = self.value_type == ValueType::Flag;
+                alive.map(|number| if is_flag { 0 } else { number }).collect::<BTreeSet<_>>()
+            });
         let shown = numbers(row);
         assert!(shown.is_superset(&least), "at {now}, {shown:?} has lost one of {least:?}");
         assert!(shown.is_subset(&most), "at {now}, {shown:?} has more than {most:?}");
@@ -299,6 +332,52 @@ impl History {
 proptest! {
     #![proptest_config(proptest::test_runner::Config { cases: 1_500, ..seeded() })]
 
+    /// With different TTLs the order matters, because only the latest write can shorten a life.
+    #[test]
+    fn writes_with_one_ttl_or_none_give_one_value_in_any_order(
+        value_type in prop::sample::select(TYPES.to_vec()),
+        writes in prop::collection::vec((1..6u64, 0..4u8, any::<u16>(), any::<bool>()), 1..14),
+        ttl in 1..8u64,
+        all_have_ttls: bool,
+        read_after in 0..8u64,
+    ) {
+        let (mut birth, mut deltas, mut alive, mut end) = (10, Vec::new(), BTreeSet::new(), None);
+        for (number, (gap, kind, order, expires)) in (0u8..).zip(writes) {
+            birth += 100 * gap;
+            let ttl_ms = (all_have_ttls || kind > 0).then_some(100 * ttl);
+            if end.take_if(|end| *end <= birth).is_some() {
+                alive.clear();
+            }
+            alive.insert(if value_type == ValueType::Flag { 0 } else { number });
+            end = ttl_ms.map(|ttl_ms| birth + ttl_ms).or(end);
+            deltas.push((order, expires, delta(birth, numbered(value_type, number), ttl_ms)));
+        }
+        deltas.sort_by_key(|(order, ..)| *order);
+        // The second origin is never folded, so all lives stay.
+        let mut log = History::start(value_type);
+        let now = birth + 100 * read_after + 50;
+        let unfolded: Vec<_> = deltas.iter().map(|(.., delta)| delta.clone()).collect();
+        let local = log.read_with(now, &unfolded);
+        for (at, (_, expires, delta)) in (birth + 3..).step_by(3).zip(&deltas) {
+            log.fold_late(at, delta);
+            if *expires {
+                log.expire(at + 1);
+            }
+        }
+        log.expire(now);
+        if end.take_if(|end| *end <= now).is_some() {
+            alive.clear();
+        }
+        for row in [local, log.row("k")] {
+            let row = row.filter(ValueRow::exists);
+            prop_assert_eq!(row.is_some(), !alive.is_empty());
+            prop_assert_eq!(row.as_ref().and_then(ValueRow::expires), end.map(time));
+            // A late TTL does not end a life that a later write has given an expiry.
+            let shown = numbers(row);
+            prop_assert!(shown == alive || !all_have_ttls && shown.is_superset(&alive), "{shown:?}");
+        }
+    }
+
     #[test]
     fn a_key_has_what_was_written_since_it_last_expired(
         value_type in prop::sample::select(TYPES.to_vec()),
@@ -306,8 +385,8 @@ proptest! {
         equal_ttl in prop::option::of(1..8u64),
     ) {
         let log = History::start(value_type);
-        let (entries, unfolded, logged) = (Vec::new(), Default::default(), BTreeSet::new());
-        let mut history = History { value_type, log, entries, unfolded, logged };
+        let (entries, unfolded, logged, deleted) = Default::default();
+        let mut history = History { value_type, log, entries, unfolded, logged, deleted };
         let (mut number, mut now) = (0u8, 0u64);
         for (kind, index, ttl) in steps {
             now += 10;
@@ -326,7 +405,7 @@ proptest! {
                 }
                 8 => {
                     history.write(now, clear(value_type), None);
-                    history.logged.clear();
+                    history.deleted.append(&mut history.logged);
                 }
                 9..=13 => history.fold(now, index),
                 _ => {

@@ -24,7 +24,7 @@ async fn fill(script: &Script, keyspace: &str, prefix: &str, count: usize) {
 }
 
 /// Runs a consumer whose handler takes `each` for an event, until it is idle or `stop` resolves.
-async fn drain(
+pub(super) async fn drain(
     consumer: Consumer,
     each: Duration,
     stop: impl Future<Output = ()>,

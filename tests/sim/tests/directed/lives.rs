@@ -1,15 +1,18 @@
 //! Sets and counters expire while an origin is cut off, across a split and an election.
 
+use std::future::pending;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use latitude_client::wire::command::Operation;
-use latitude_client::{Level, wire};
+use latitude_client::{EntryValue, Event, Level, Scan, TypedValue, wire};
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
+use super::consumers::drain;
 use super::script::{SECOND, Script, command, get, layout, play, regions, split_at};
 use super::transactions::{add, commit, counters};
+use super::watches::watcher::Watcher;
 
 const TTL: Duration = Duration::from_secs(4);
 /// Longer than any test.
@@ -107,6 +110,27 @@ fn no_level_serves_an_expired_set_while_an_origin_is_cut_off() {
 }
 
 #[test]
+fn counts_and_reads_at_a_moment_omit_an_expired_counter_while_an_origin_is_cut_off() {
+    play(layout(1318, 3), of_type(wire::ValueType::Counter), async |script| {
+        let keyspace = &script.strict();
+        keyspace.add("a", 1).await?;
+        for key in ["w", "x", "y"] {
+            keyspace.clone().with_ttl(TTL).add(key, 5).await?;
+        }
+        let cut_off = cut_off_follower(script, 4).await?;
+        sleep(TTL / 2).await;
+        split_and_elect(script, cut_off).await?;
+        sleep(TTL / 2).await;
+        let read = keyspace.read(|view| async move { view.get_many(keyspace, ["a", "w"]).await });
+        assert_eq!(Box::pin(read).await?, [1, 0].map(TypedValue::Counter));
+        let entries = keyspace.get_many(["a", "x"]).await?.value;
+        ensure!(matches!(entries[..], [Some(_), None]), "{entries:?}");
+        assert_eq!(keyspace.count(Scan::all()).await?.value, 1);
+        heal(script).await
+    });
+}
+
+#[test]
 fn v7_an_add_does_not_count_on_an_expired_counter() {
     play(layout(1311, 3), of_type(wire::ValueType::Counter), async |script| {
         for key in ["x", "y"] {
@@ -165,28 +189,48 @@ fn a_cart_that_was_refreshed_in_a_cut_comes_back_but_not_after_a_delete() {
 }
 
 #[test]
-fn hidden_content_reaches_a_new_replica_and_is_dropped_after_the_cut() {
-    play(layout(1313, 4), of_type(wire::ValueType::Set), async |script| {
-        for key in ["x", "y"] {
-            script.strict().with_ttl(TTL).set_add(key, "milk").await?;
+fn a_watch_reports_the_expiry_of_a_counter_and_its_return() {
+    play(layout(1317, 3), of_type(wire::ValueType::Counter), async |script| {
+        script.strict().with_ttl(TTL).add("x", 5).await?;
+        let [leader, ..] = script.nodes_of("x").await?;
+        let mut watchers = Vec::new();
+        for level in [Level::Strict, Level::Causal] {
+            watchers.push(Watcher::open(script, leader, level).await?);
         }
-        let nodes = script.nodes_of("x").await?;
-        let cut_off = cut_off_follower(script, 2).await?;
+        let cut_off = cut_off_follower(script, 1).await?;
+        let refresh = wire::CounterAdd { key: "x".into(), amount: 2, ..Default::default() };
+        write_at(script, cut_off, Operation::CounterAdd(refresh), Some(LONG_TTL_MS)).await?;
+        for watcher in &mut watchers {
+            assert_eq!(watcher.up_to("x").await?, ["x expired"]);
+        }
+        script.on(Cluster::heal).await;
+        for watcher in &mut watchers {
+            let events = watcher.up_to("x").await?;
+            ensure!(events.iter().all(|event| event.starts_with("x=7")), "{events:?}");
+        }
+        heal(script).await
+    });
+}
+
+#[test]
+fn a_consumer_gets_the_expiry_of_a_set_and_its_return() {
+    play(layout(1319, 3), of_type(wire::ValueType::Set), async |script| {
+        let consumer = || script.strict().consumer("mail", "x").initial();
+        let events = async || drain(consumer(), Duration::ZERO, pending()).await;
+        script.strict().with_ttl(3 * TTL).set_add("x", "milk").await?;
+        assert_eq!(events().await?.len(), 1);
+        sleep(SECOND).await;
+        let cut_off = cut_off_follower(script, script.rows(1).await.values).await?;
         write_at(script, cut_off, set_add("x", "tea"), Some(LONG_TTL_MS)).await?;
-        sleep(TTL).await;
         split_and_elect(script, cut_off).await?;
-        let spare = (1..=4).find(|node| !nodes.contains(node)).unwrap();
-        let is_empty = move |cluster: &mut Cluster| cluster.rows(nodes[0]).unwrap().values == 0;
-        script.until("both keys expire", is_empty).await?;
-        script.place("x", [spare, nodes[1], cut_off]).await?;
-        script.lead("x", spare).await?;
-        ensure!(script.on(move |cluster| cluster.rows_with_hidden_lives(spare)).await == 2);
+        sleep(4 * TTL).await;
+        let expired = events().await?;
+        ensure!(matches!(expired[..], [Event::Delete { .. }]), "{expired:?}");
         heal(script).await?;
-        ensure_members(script, "x", &["milk", "tea"]).await?;
-        let keeps_none = |cluster: &mut Cluster| {
-            cluster.nodes().into_iter().all(|node| cluster.rows_with_hidden_lives(node) == 0)
-        };
-        script.until("the hidden content is dropped", keeps_none).await
+        let both = EntryValue::Typed(TypedValue::Set(vec!["milk".into(), "tea".into()]));
+        let back = events().await?;
+        ensure!(matches!(&back[..], [Event::Put { entry, .. }] if entry.value == both), "{back:?}");
+        Ok(())
     });
 }
 
@@ -233,7 +277,8 @@ fn a_range_switches_its_rules_when_the_upgrade_is_finished() {
         script.strict().with_ttl(3 * TTL).add("x", 5).await?;
         script.split("m").await?;
         script.host.client.admin().finish_upgrade().await?;
-        sleep(SECOND).await;
+        // Every node polls the directory meanwhile.
+        sleep(3 * SECOND).await;
         let cut_off = cut_off_follower(script, 1).await?;
         sleep(3 * TTL).await;
         ensure!(read_at(script, cut_off, Level::Eventual, "x").await? == ["0"]);

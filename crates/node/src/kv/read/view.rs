@@ -31,7 +31,7 @@ pub(crate) struct Target<'a> {
     /// All keys that the read may visit.
     pub(crate) spans: &'a [KeySpan],
     pub(crate) unit: Unit,
-    /// Registers that are due at this time count as deleted.
+    /// Keys that are due at this time count as deleted.
     pub(crate) now: Timestamp,
 }
 

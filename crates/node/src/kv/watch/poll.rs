@@ -84,7 +84,7 @@ pub(crate) struct Poll {
     pub(crate) token: Option<Vec<u8>>,
     /// See [`Request::session_is_implicit`](crate::kv::request::Request::session_is_implicit).
     pub(crate) is_session_implicit: bool,
-    /// At causal and eventual: registers that are due at this time are hidden, even if the replica's clock is behind.
+    /// At causal and eventual: keys that are due at this time are hidden, even if the replica's clock is behind.
     pub(crate) clock: Timestamp,
     /// At causal and eventual: the deltas up to these origin timestamps were reported.
     pub(crate) seen: OriginTimestamps,
@@ -125,7 +125,7 @@ pub(crate) struct Polled {
     pub(crate) last_change: CommitTimestamp,
     /// The dependencies of deleted keys that were scanned.
     pub(crate) deps: Dependencies,
-    /// The latest expiry among the registers that were hidden.
+    /// The latest expiry among the keys that were hidden.
     pub(crate) hidden: Timestamp,
     /// The time of the replica's last entry.
     pub(crate) applied: Timestamp,

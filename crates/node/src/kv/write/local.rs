@@ -301,6 +301,9 @@ impl Serving<'_> {
         }
         let context = if value_type == ValueType::Siblings { context } else { &[] };
         let swept = reader.meta().gc_commit_ts;
+        // Either the range or the directory can be the first to show an upgrade.
+        let has_lives = value_type != ValueType::Register
+            && (reader.meta().rules.has_lives || expiry::applies_to_reads(kv, value_type));
         let read = view.read(kv, handle, reader, |reader| {
             let repeated = match is_remove || !context.is_empty() {
                 true => {
@@ -323,8 +326,6 @@ impl Serving<'_> {
         let check = if is_known { Check::Nothing } else { check };
         let write = LocalWrite { id, op, value_type, has_ttl: request.operation.ttl().is_some() };
         check.against_row(write, seen.as_ref(), unfolded)?;
-        let has_lives =
-            value_type != ValueType::Register && expiry::applies_to_reads(kv, value_type);
         let mortal = seen.as_ref().filter(|_| has_lives);
         check
             .against_expiry(id, mortal.and_then(|row| row.last_expiry(kv.host.clock.estimate())))?;

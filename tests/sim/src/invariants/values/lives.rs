@@ -175,13 +175,15 @@ impl Lives {
         }
     }
 
-    /// A range keeps an empty life only while it has an earlier one.
+    /// A range keeps an empty life only if it has expired, or while it has an earlier one.
     fn forget_empty(&mut self) {
         let has_content = |life: &Life| life.sum.is_some() || !life.ids.is_empty();
         let after_content = self.all.iter().skip_while(|life| !has_content(life));
         let last_end =
             after_content.filter(|life| !has_content(life)).filter_map(|life| life.end).max();
-        self.doubt(last_end.unwrap_or_default());
+        let emptied = self.all.iter().filter(|life| !has_content(life));
+        let expired = emptied.filter_map(|life| life.end).filter(|end| *end <= self.latest).max();
+        self.doubt(last_end.max(expired).unwrap_or_default());
         self.all.retain(has_content);
     }
 
