@@ -1,15 +1,17 @@
-//! Four small applications that use expiry, locks, watches and several keys at once.
+//! Five small applications that use expiry, locks, watches and several keys at once.
 //!
 //! | application | guarantee |
 //! | --- | --- |
 //! | `sessions` | No value vanishes early, stays too long, or returns. |
+//! | `carts` | A set or a counter has what was written since it last expired. |
 //! | `jobs` | No two guards overlap in true time, and fences rise. |
 //! | `feed` | At each mark, a watcher's state equals the base. |
 //! | `bank` | Every sum is constant, and a read of several ranges has one moment. |
 //!
-//! Each client runs all four, beside the ordinary workload. The checkers are those of the fault harness.
+//! Each client runs all five, beside the ordinary workload. The checkers are those of the fault harness.
 
 mod bank;
+mod carts;
 mod feed;
 mod jobs;
 mod sessions;
@@ -28,6 +30,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
+use self::sessions::Store;
 use crate::cluster::{ClientHost, Cluster, Pending};
 use crate::seeds::derive;
 use crate::violation::Check;
@@ -53,6 +56,7 @@ struct Shared {
     /// The last value that any client has written. Values are unique in a run.
     last_value: Cell<i64>,
     sessions: sessions::Sessions,
+    logins: sessions::Sessions,
     jobs: jobs::Jobs,
     feed: feed::Feed,
     bank: bank::Bank,
@@ -79,8 +83,11 @@ struct Actor<'a> {
 /// The keyspaces and keys at which a split separates keys of the applications.
 pub(crate) fn split_keys() -> impl Iterator<Item = (&'static str, String)> {
     let keys = [
-        (sessions::KEYSPACE, "s1"),
-        (sessions::KEYSPACE, "s2"),
+        (Store::Registers.keyspace(), "s1"),
+        (Store::Registers.keyspace(), "s2"),
+        (Store::Maps.keyspace(), "s2"),
+        (carts::SETS, "c2"),
+        (carts::COUNTERS, "c2"),
         (jobs::KEYSPACE, "j1"),
         (feed::KEYSPACE, "f2"),
         (feed::KEYSPACE, "f3"),
@@ -107,9 +114,11 @@ impl Applications {
                     let random = SmallRng::seed_from_u64(derive(seed, &format!("{name} {client}")));
                     Actor { client, host: &host, shared: &shared, random }
                 };
-                let Shared { sessions, jobs, feed, bank, .. } = &*shared;
-                let activities: [futures::future::LocalBoxFuture<'_, Result<()>>; 7] = [
-                    Box::pin(sessions.run(actor("sessions"), clocks_agree)),
+                let Shared { sessions, logins, jobs, feed, bank, .. } = &*shared;
+                let activities: [futures::future::LocalBoxFuture<'_, Result<()>>; 9] = [
+                    Box::pin(sessions.run(actor("sessions"), Store::Registers, clocks_agree)),
+                    Box::pin(logins.run(actor("logins"), Store::Maps, clocks_agree)),
+                    Box::pin(carts::write(actor("carts"))),
                     Box::pin(jobs.run(actor("jobs"))),
                     Box::pin(feed.write(actor("writer"))),
                     Box::pin(feed.watch(actor("log watcher"), &[Level::Strict, Level::Sequential])),
@@ -145,11 +154,12 @@ impl Applications {
             }
             client.take().context("the client has no result")??;
         }
-        let Shared { sessions, jobs, feed, bank, .. } = &*self.shared;
+        let Shared { sessions, logins, jobs, feed, bank, .. } = &*self.shared;
         let id =
             cluster.run_client(ENDED_WITHIN, |host| async move { feed::id(&host).await })??;
         let history = cluster.history(id);
         sessions.judge()?;
+        logins.judge()?;
         jobs.judge()?;
         feed.judge(&history)?;
         bank.judge()
@@ -162,8 +172,15 @@ async fn prepare(host: &ClientHost) -> Result<()> {
         split_at: split_at.iter().map(|key| key.as_bytes().into()).collect(),
         ..wire::CreateKeyspaceRequest::default()
     };
+    let of_type = |name: &str, value_type: wire::ValueType| wire::CreateKeyspaceRequest {
+        r#type: value_type as i32,
+        ..keyspace(name, &[])
+    };
     for request in [
-        keyspace(sessions::KEYSPACE, &[]),
+        keyspace(Store::Registers.keyspace(), &[]),
+        of_type(Store::Maps.keyspace(), wire::ValueType::Map),
+        of_type(carts::SETS, wire::ValueType::Set),
+        of_type(carts::COUNTERS, wire::ValueType::Counter),
         wire::CreateKeyspaceRequest { log_only: true, ..keyspace(jobs::KEYSPACE, &[]) },
         keyspace(feed::KEYSPACE, &["f4"]),
         wire::CreateKeyspaceRequest {
