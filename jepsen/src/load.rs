@@ -42,7 +42,9 @@ use tokio::time::{Instant, sleep};
 use crate::raw::Raw;
 use crate::target::Target;
 use features::Watcher;
-pub(crate) use features::{GROUP_SEPARATOR, OPENING_BALANCES, TRANSFERS_TOTAL, random_account};
+pub(crate) use features::{
+    GROUP_SEPARATOR, LIVES_TTL, OPENING_BALANCES, TRANSFERS_TOTAL, random_account,
+};
 use keys::Keys;
 pub use probe::unserved;
 use process::{OperationOptions, Role};

@@ -5,7 +5,7 @@
 
 use latitude_checker::history::Body;
 use latitude_checker::{
-    History, bank, causes, expiry, locks, reading, removes, serializable, watch,
+    History, bank, causes, expiry, lives, locks, reading, removes, serializable, watch,
 };
 use latitude_client::Error;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ use serde_json::json;
 pub(crate) enum Record {
     Put(expiry::Put),
     Read(expiry::Read),
+    Add(lives::Add),
+    Elements(lives::Read),
     Hold(locks::Hold),
     Write(watch::Write),
     /// A watcher, with its steps since its previous record.

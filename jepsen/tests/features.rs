@@ -28,6 +28,7 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
     let checks = [
         ("causes", "causes"),
         ("expiry", "expiry"),
+        ("expiry", "lives"),
         ("locks", "one holder"),
         ("watch", "events"),
         ("transfers", "one moment"),

@@ -70,7 +70,7 @@ pub struct Read {
 
 impl Call {
     /// Whether `later` must observe the state that this operation wrote or read, or a newer one.
-    fn precedes(&self, later: &Self) -> bool {
+    pub(crate) fn precedes(&self, later: &Self) -> bool {
         let is_same_session = self.session == later.session;
         self.end < later.start
             && match later.level {

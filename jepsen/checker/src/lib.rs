@@ -7,7 +7,7 @@
 //!
 //!   consistency levels   linearizable   sequential   causal
 //!   single guarantees    sessions   causes   counter   set   removes   durability   convergence
-//!   features             expiry   locks   watch   bank   serializable   reading
+//!   features             expiry   lives   locks   watch   bank   serializable   reading
 //!   liveness             availability
 //! ```
 //!
@@ -32,6 +32,7 @@ pub mod expiry;
 pub mod history;
 mod levels;
 pub mod linearizable;
+pub mod lives;
 pub mod locks;
 pub mod mixed;
 mod problem;

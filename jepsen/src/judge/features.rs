@@ -6,10 +6,12 @@ use std::time::Duration;
 use latitude_checker::history::Body;
 use latitude_checker::removes::{self, Nodes};
 use latitude_checker::serializable::{self, End, Transfer, Txn};
-use latitude_checker::{History, Level, Problem, bank, causes, expiry, locks, reading, watch};
+use latitude_checker::{
+    History, Level, Problem, bank, causes, expiry, lives, locks, reading, watch,
+};
 
 use super::{Check, Finding};
-use crate::load::{OPENING_BALANCES, TRANSFERS_TOTAL, Workload};
+use crate::load::{LIVES_TTL, OPENING_BALANCES, TRANSFERS_TOTAL, Workload};
 use crate::nemesis::Fault;
 use crate::record::Record;
 
@@ -29,10 +31,13 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let (mut txns, mut transfers, mut snapshots) = (vec![], vec![], vec![]);
     let (mut steps, mut replies) = (BTreeMap::new(), vec![]);
     let (mut calls, mut index_reads, mut rounds) = (vec![], vec![], vec![]);
+    let (mut adds, mut elements) = (vec![], vec![]);
     for record in records {
         match record {
             Record::Put(put) => puts.push(put),
             Record::Read(read) => reads.push(read),
+            Record::Add(add) => adds.push(add),
+            Record::Elements(read) => elements.push(read),
             Record::Hold(hold) => holds.push(hold),
             Record::Write(write) => writes.push(write),
             Record::Watcher(next) => match watchers.iter_mut().find(|of| of.name == next.name) {
@@ -52,9 +57,10 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
         }
     }
     let mut checks = match workload {
-        Workload::Expiry => {
-            vec![to_check("expiry", expiry::check(&puts, &reads, &bounds(history)))]
-        }
+        Workload::Expiry => vec![
+            to_check("expiry", expiry::check(&puts, &reads, &bounds(history))),
+            to_check("lives", lives::check(&adds, &elements, LIVES_TTL, &bounds(history))),
+        ],
         Workload::Causes => {
             vec![to_check("causes", causes::check(&Vec::from_iter(steps.into_values()), &replies))]
         }

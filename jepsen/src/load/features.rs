@@ -3,6 +3,7 @@
 mod actor;
 mod causes;
 mod expiry;
+mod lives;
 mod locks;
 mod removes;
 mod transactions;
@@ -20,6 +21,7 @@ use super::values::value_of;
 use super::{Load, Workload};
 use crate::target::eventually;
 use actor::Actor;
+pub(crate) use lives::{KEYSPACES as LIVES_KEYSPACES, TTL as LIVES_TTL};
 pub(crate) use transactions::OPENING_BALANCES;
 pub(crate) use transfers::{GROUP_SEPARATOR, TOTAL as TRANSFERS_TOTAL, random_account};
 pub(super) use watch::Watcher;
@@ -43,6 +45,11 @@ impl Load {
                 Workload::TxnBank => self.processes.spawn(transactions::transfer(actor)),
                 _ => self.processes.spawn(transfers::transfer_and_read(actor)),
             };
+        }
+        if workload == Workload::Expiry {
+            for id in clients..clients + lives::CLIENTS {
+                self.processes.spawn(lives::add_and_read(actor(id)));
+            }
         }
         if workload == Workload::Transfers {
             self.processes.spawn(transfers::write_chain(actor(clients)));

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
+use super::features::LIVES_KEYSPACES;
 use crate::bank;
 
 /// The operations that the clients run.
@@ -42,7 +43,7 @@ pub enum Workload {
     Deletes,
     /// Keep writing new keys at all four levels, so that no later write hides a lost one
     Durability,
-    /// Put registers with a TTL and read them until they are gone, at all four levels
+    /// Write registers, sets, maps and counters with a TTL, and read them until they are gone, at all four levels
     Expiry,
     /// Compete for locks; some holders are cut off from the cluster
     Locks,
@@ -140,6 +141,9 @@ impl Workload {
     pub fn keyspaces(self) -> Vec<(&'static str, wire::ValueType)> {
         match self {
             Self::Causes => Shape::ALL.map(keyspace_of).into(),
+            Self::Expiry => {
+                [(self.name(), self.value_type())].into_iter().chain(LIVES_KEYSPACES).collect()
+            }
             Self::Removes => removes::Shape::ALL.map(keyspace_of_round).into(),
             _ => vec![(self.name(), self.value_type())],
         }

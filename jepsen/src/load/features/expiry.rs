@@ -21,7 +21,7 @@ use crate::record::Record;
 const EPOCH_SECONDS: u64 = 2;
 const KEYS_PER_EPOCH: u64 = 3;
 /// The number of earlier epochs whose keys are still used. They last longer than the longest TTL.
-const EPOCHS_READ: u64 = 4;
+pub(super) const EPOCHS_READ: u64 = 4;
 const TTL_MS: std::ops::Range<u64> = 200..5_000;
 
 pub(super) async fn put_and_read(mut actor: Actor) -> Result<()> {
@@ -71,14 +71,14 @@ pub(super) fn record_final_reads(actor: &mut Actor, base: &Content) -> Result<()
     actor.end(None, &reads.collect::<Vec<_>>())
 }
 
-fn epoch(actor: &Actor) -> u64 {
+pub(super) fn epoch(actor: &Actor) -> u64 {
     actor.now().as_secs() / EPOCH_SECONDS
 }
 
-fn key(number: u64) -> String {
+pub(super) fn key(number: u64) -> String {
     format!("{}-{number}", char::from(LETTERS[number as usize % LETTERS.len()]))
 }
 
-fn call(actor: &Actor, level: Level, start: Duration) -> Call {
+pub(super) fn call(actor: &Actor, level: Level, start: Duration) -> Call {
     Call { session: actor.id as u64, level: checked(level), start, end: actor.now() }
 }
