@@ -7,6 +7,7 @@ mod history;
 mod incomplete;
 mod keyspaces;
 mod links;
+mod lives;
 mod restores;
 mod salvage;
 mod settings;
