@@ -81,7 +81,7 @@ impl Moment {
         self.time
     }
 
-    /// Strict reads return no register that was due at this time.
+    /// Strict reads return no key that was due at this time.
     pub fn due_by(&self) -> Timestamp {
         self.due_by
     }

@@ -254,7 +254,7 @@ pub(crate) struct Observed {
     epoch: Epoch,
     stamps: CommitTimestamp,
     deps: Dependencies,
-    /// The latest expiry among the registers that were hidden.
+    /// The latest expiry among the keys that were hidden.
     hidden: Timestamp,
 }
 

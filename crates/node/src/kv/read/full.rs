@@ -221,7 +221,7 @@ impl<'a> Assembly<'a> {
         Ok(())
     }
 
-    /// A strict page has no register that was due at its start. Only the log may remove one, so the page starts again.
+    /// A strict page has no key that was due at its start. Only the log may remove one, so the page starts again.
     async fn remove_due_registers(
         &mut self,
         parts: &mut Parts,

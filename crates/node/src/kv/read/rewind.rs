@@ -4,7 +4,7 @@
 //!   keep replaced rows ─▶ confirm the cut, or catch up ─▶ reach the moment ─▶ rewind a snapshot
 //!        ─┬─ a row is missing ─────────────▶ raise the moment: run again
 //!         ├─ a key has an earlier lock ────▶ wait, and rewind a new snapshot
-//!         ├─ a register is due ─▶ remove it ─▶ raise the moment: run again
+//!         ├─ a key is due ─▶ remove it ─▶ raise the moment: run again
 //!         ├─ the range or an open transaction is outside the cut ─▶ run again
 //!         └─ result
 //! ```
