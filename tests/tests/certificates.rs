@@ -137,6 +137,27 @@ fn a_certificate_has_usable_names_and_identifies_its_authority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_says_that_its_certificate_is_revoked() -> Result<()> {
+    let workdir = WorkDir::new()?;
+    for line in ["node", "client root", "client root --out stolen"] {
+        workdir.run(&format!("certs {line}"))?;
+    }
+    let node = workdir.node("certs", &[])?;
+    let root = workdir.root("certs", &node)?;
+    eventually("the node serves", async || Ok(root.keyspace("default").put("k", "v").await?))
+        .await?;
+    let login = "--ca stolen/ca.crt --cert stolen/client.root.crt --key stolen/client.root.key";
+    let mut watch = Cli::new(&[node.address()], workdir.0.path())
+        .spawn(&format!("watch k --initial {login}"))?;
+    watch.line().await?;
+
+    workdir.run("certs revoke stolen/client.root.crt")?;
+    let note = watch.note("stalled: ").await?;
+    ensure!(note.contains("our certificate is revoked"), "{note}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()> {
     let workdir = WorkDir::new()?;
     for line in ["node --out eu1", "node --out us1", "client root", "client root --out stolen"] {

@@ -194,7 +194,10 @@ async fn follow(
         }
         if changes.stalled != stalled {
             stalled = changes.stalled;
-            output.note(&stalled_note(form, &stalled))?;
+            output.note(&match watch.connection_error().filter(|_| !stalled.is_empty()) {
+                Some(error) => format!("stalled: {}; the watch keeps trying", error.message),
+                None => stalled_note(form, &stalled),
+            })?;
         }
         if changes.caught_up && args.no_follow {
             break;

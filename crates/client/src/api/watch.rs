@@ -125,6 +125,11 @@ impl Watch {
         self.reader.last_part_at()
     }
 
+    /// Returns why the watch has no connection to a node, if it has none. It keeps trying to connect.
+    pub fn connection_error(&self) -> Option<Error> {
+        self.reader.failure()
+    }
+
     /// Adds the error of the watch's last call to the error of a wait that has timed out.
     #[doc(hidden)]
     pub fn explain(&self, timed_out: Error) -> Error {
