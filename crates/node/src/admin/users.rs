@@ -64,6 +64,7 @@ pub(crate) async fn set_user(
             bytes: (name == ANONYMOUS).then_some(ANONYMOUS_BYTES),
             ..User::default()
         },
+        (Change::Remove, None) => return Err(invalid(format!("there is no user {name:?}"))),
         (_, None) => return Err(missing()),
         (_, Some(known)) => known.clone(),
     };

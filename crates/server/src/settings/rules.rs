@@ -51,12 +51,18 @@ fn check_addresses(settings: &Settings, sources: &Sources<'_>) -> Result<(), Con
         }
         None if listen.is_wildcard() => {
             let message = format!(
-                "is {listen}, which no other machine can dial: set advertise to the address of this node"
+                "is {listen}, which no other machine can dial: set --advertise to the address of this node{}",
+                if lacks_protection(settings) { ", and --certs to protect its data" } else { "" }
             );
             Err(sources.error("listen", message))
         }
         _ => Ok(()),
     }
+}
+
+/// Whether other machines could use the node without a login, although the operator has not allowed that.
+fn lacks_protection(settings: &Settings) -> bool {
+    settings.certs.is_none() && !settings.insecure && !settings.listen.is_loopback()
 }
 
 fn check_security(settings: &Settings, sources: &Sources<'_>) -> Result<(), ConfigError> {
@@ -69,7 +75,7 @@ fn check_security(settings: &Settings, sources: &Sources<'_>) -> Result<(), Conf
         let message = "has no effect without certs: without them no connection is encrypted";
         return Err(sources.error("allow_plaintext", message));
     }
-    if settings.certs.is_none() && !settings.insecure && !settings.listen.is_loopback() {
+    if lacks_protection(settings) {
         let message = format!(
             "is {}, which is not a loopback address, and the node has no certificates, so every client that reaches it could read and change all data: set --certs, or in a trusted network --insecure (LATITUDE_INSECURE=true)",
             settings.listen

@@ -337,6 +337,7 @@ impl Admin for Services {
         let mut redacted = request.get_ref().clone();
         redacted.password =
             redacted.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
+        redacted.new_token |= redacted.new_token_ttl_ms.is_some();
         // An operator may pass a token instead of its id by mistake.
         redacted.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
         access_log::change(&principal(&request)?, &redacted);

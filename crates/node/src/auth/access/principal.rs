@@ -134,7 +134,7 @@ impl Principal {
             Some(token) if token.expires_at_ms <= auth.host.clock.estimate().unix_ms() => {
                 Err(unauthenticated(&format!(
                     "this token of user {name:?} has expired: an operator can create another with `latitude admin \
-                     user set {name} --token`"
+                     user set {name} --token --expires DURATION`"
                 )))
             }
             _ => Ok(()),
@@ -147,7 +147,8 @@ impl Principal {
         let why = match (&self.0.proof, users.user(name)) {
             _ if !has_users(directory) => return Err(users_not_loaded()),
             (Proof::Nothing, None) => {
-                "the node requires authentication: use --cert, --user or LATITUDE_TOKEN".to_owned()
+                "the node requires authentication: give a certificate, a password or a token"
+                    .to_owned()
             }
             (Proof::Certificate(subject), _)
                 if users.of_subject(subject).is_none_or(|of| of.name != name) =>
