@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, NodeId, Scan, wire};
@@ -52,16 +52,34 @@ async fn read_numbers(script: &Script, node: u32, turn: usize) -> Result<[u64; 4
     let client = script.host.client_behind(node);
     let keys = &client.keyspace(latitude_sim::workload::KEYSPACE).with_level(Level::Strict);
     let keys = &keys.clone().without_session().with_timeout(30 * SECOND);
-    let entries = match turn % 4 {
+    let entries = match turn % 5 {
         0 => keys.get_many(KEYS).await?.value.into_iter().flatten().collect(),
         1 => keys.scan_entries(Scan::all().snapshot()).await?.value.entries,
         2 => keys.scan_entries(Scan::all().reverse().snapshot()).await?.value.entries,
+        3 => return read_pinned(script, node).await,
         _ => Box::pin(keys.read(|view| async move { view.scan(keys, Scan::all()).await })).await?,
     };
     let mut numbers = [0; 4];
     for (key, number) in KEYS.iter().zip(&mut numbers) {
         let entry = entries.iter().find(|entry| entry.key == key.as_bytes());
         *number = str::from_utf8(entry.and_then(|it| it.bytes()).context("no value")?)?.parse()?;
+    }
+    Ok(numbers)
+}
+
+/// Reads [`KEYS`] like an export, with one row in each page.
+async fn read_pinned(script: &Script, node: u32) -> Result<[u64; 4]> {
+    let (send, mut numbers) = (script.host.connect(node)?, [0; 4]);
+    let (mut resume, mut pin) = (Some(Bytes::new()), Some(Bytes::new()));
+    while let Some(start) = resume {
+        let scan = Operation::Scan(wire::Scan { start, pin, limit: 1, ..Default::default() });
+        let reply = send(wire::Command { timeout_ms: 30_000, ..strict(scan) }).await?;
+        let Some(wire::reply::Result::Scan(page)) = reply.result else { bail!("{reply:?}") };
+        for row in &page.rows {
+            let index = KEYS.iter().position(|key| row.key == key.as_bytes());
+            numbers[index.context("another key")?] = str::from_utf8(&row.value)?.parse()?;
+        }
+        (resume, pin) = (page.resume, Some(page.pin));
     }
     Ok(numbers)
 }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::LongRead;
 use super::message::{Pin, Report, Step, call};
 use crate::kv::deadlines::Wait;
+use crate::kv::read::cut::{self, Reach};
 use crate::kv::sessions::admit_session;
 use crate::kv::{at_moment, quorum, router};
 
@@ -38,13 +39,14 @@ impl LongRead<'_> {
         let mut earliest =
             at_moment::begin(kv, &command, &request, keyspace, self.give_up_at()).await?;
         earliest.is_for_one_range = true;
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut next) = (Duration::ZERO, None);
         loop {
             let pin = self.new_pin();
-            let report = self.attempt(&pin, &command, &earliest).await?;
+            let report = self.attempt(&pin, &command, &earliest, next.take()).await?;
             let Some(gap) = report.first_gap(&self.scan().span) else { return Ok(pin) };
             pin.announce(Step::Release, kv, keyspace);
             self.check_retry(gap, report.error.clone())?;
+            next = report.next;
             sleep(std::mem::replace(&mut pause, PAUSE)).await;
         }
     }
@@ -83,12 +85,16 @@ impl LongRead<'_> {
         pin: &Pin,
         command: &v1::Command,
         earliest: &Moment,
+        next: Option<Moment>,
     ) -> Result<Report, Error> {
         let prepared = self.run_on_all(pin, Step::Prepare, command, earliest).await?;
         if prepared.first_gap(&self.scan().span).is_some() {
             return Ok(prepared);
         }
-        let moment = self.choose_time(earliest.clone(), &prepared)?;
+        let mut moment = self.choose_time(next.unwrap_or_else(|| earliest.clone()), &prepared)?;
+        if moment.level() == Level::Strict {
+            Box::pin(self.take_cut(&mut moment)).await?;
+        }
         self.run_on_all(pin, Step::Take, command, &moment).await
     }
 
@@ -99,6 +105,15 @@ impl LongRead<'_> {
         let first = router::find_range(&directory, self.keyspace, self.request.routing_key())?;
         moment.list(first.id, Timestamp(needed));
         Ok(moment)
+    }
+
+    /// Moves the moment to a cut, which follows the start of the histories and the folds.
+    async fn take_cut(&self, moment: &mut Moment) -> Result<(), Error> {
+        let (directory, keyspace) = (self.kv.cluster.catalog.current(), self.keyspace.id);
+        let needed = directory.ranges_in(keyspace, &self.scan().span).cloned().collect();
+        let reach = Reach { keyspace, needed, likely: Vec::new(), is_complete: false };
+        moment.require_cut();
+        cut::take(self.kv, moment, &reach, self.give_up_at()).await
     }
 
     async fn run_on_all(

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use latitude_consistency::Moment;
 use latitude_directory::KeyspaceRecord;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -101,6 +102,8 @@ pub(super) struct Report {
     pub(super) marks: Vec<v1::SpanMark>,
     /// The reason why another range has not.
     pub(super) error: Option<Error>,
+    /// The moment for the next attempt, if a range was outside the cut. It names the missing leaders.
+    pub(super) next: Option<Moment>,
 }
 
 impl Report {
@@ -108,11 +111,18 @@ impl Report {
     pub(super) fn into_reply(self) -> v1::Reply {
         let texts = |error: Error| vec![error.reason.name().to_owned(), error.message];
         let warnings = self.error.map(texts).unwrap_or_default();
-        reply_with(v1::ScanResult { marks: self.marks, warnings, ..v1::ScanResult::default() })
+        let page = v1::ScanResult { marks: self.marks, warnings, ..v1::ScanResult::default() };
+        let next = self.next.and_then(|moment| moment.encode().ok());
+        let moment = next.map(|next| v1::MomentReply { moment: next.into(), ..Default::default() });
+        v1::Reply { moment, ..reply_with(page) }
     }
 
     /// Adds the reply of a node.
     pub(super) fn add(&mut self, reply: Result<v1::Reply, Error>) {
+        let next = reply.as_ref().ok().and_then(|reply| reply.moment.as_ref());
+        if let Some(next) = next.and_then(|next| Moment::decode(&next.moment).ok()) {
+            self.add_next(next);
+        }
         match reply.as_ref().map(page_of) {
             Ok(Some(page)) => {
                 self.marks.extend(page.marks.iter().cloned());
@@ -124,6 +134,13 @@ impl Report {
             }
             Ok(None) => {}
             Err(error) => self.error = Some(error.clone()),
+        }
+    }
+
+    pub(super) fn add_next(&mut self, moment: Moment) {
+        match &mut self.next {
+            Some(next) => next.join(&moment),
+            None => self.next = Some(moment),
         }
     }
 
@@ -225,7 +242,7 @@ mod tests {
             for (start, end) in marks {
                 let (start, end) = (Bytes::from(*start), end.map(Bytes::from));
                 let marks = vec![v1::SpanMark { start, end, ..Default::default() }];
-                all.add(Ok(Report { marks, error: None }.into_reply()));
+                all.add(Ok(Report { marks, ..Report::default() }.into_reply()));
             }
             let span = KeySpan::new(b"c", end.map(str::as_bytes)).unwrap();
             all.first_gap(&span).map(|key| String::from_utf8_lossy(key).into_owned())

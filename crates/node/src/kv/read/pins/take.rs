@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   prepare: start the histories ─▶ catch up ─▶ report the time that each replica needs
-//!   take: reach the moment ─▶ wait for the earlier locks ─▶ one snapshot of the store
+//!   take: confirm the cut ─▶ reach the moment ─▶ wait for the earlier locks ─▶ one snapshot of the store
 //!        ─▶ copy the rows that were replaced since the moment ─▶ report the keys that the pin has
 //! ```
 
@@ -37,16 +37,16 @@ struct Ready {
 impl LongRead<'_> {
     /// Reports for each replica a time by which it has all writes that the read must include.
     pub(super) async fn prepare(&self) -> Result<v1::Reply, Error> {
-        let (ready, error) = self.on_replicas(Step::Prepare, self.moment()?).await;
+        let (ready, failed) = self.on_replicas(Step::Prepare, self.moment()?).await;
         let marks = ready.iter().map(|ready| mark(&ready.handle.group.span(), ready.needed));
-        Ok(Report { marks: marks.collect(), error }.into_reply())
+        Ok(Report { marks: marks.collect(), ..failed }.into_reply())
     }
 
     /// Pins the command's moment, and reports the pinned ranges.
     pub(super) async fn take(&self, id: u64) -> Result<v1::Reply, Error> {
         let (kv, moment) = (self.kv, self.moment()?);
         Pins::reserve(kv, id)?;
-        let (ready, error) = self.on_replicas(Step::Take, moment).await;
+        let (ready, failed) = self.on_replicas(Step::Take, moment).await;
 
         let (engine, keyspace) = (Arc::clone(&kv.host.engine), self.keyspace.id);
         let (level, time, due_by) = (moment.level(), moment.time(), moment.due_by());
@@ -65,7 +65,7 @@ impl LongRead<'_> {
         if !kv.pins.fill(id, pinned) {
             marks.clear();
         }
-        Ok(Report { marks, error }.into_reply())
+        Ok(Report { marks, ..failed }.into_reply())
     }
 
     fn moment(&self) -> Result<&Moment, Error> {
@@ -73,31 +73,38 @@ impl LongRead<'_> {
         self.request.moment.as_deref().ok_or_else(missing)
     }
 
-    /// Runs a step on the local replicas of the span. Also returns the first error.
-    async fn on_replicas(&self, step: Step, moment: &Moment) -> (Vec<Ready>, Option<Error>) {
+    /// Runs a step on the local replicas of the span. The report has only the failures.
+    async fn on_replicas(&self, step: Step, moment: &Moment) -> (Vec<Ready>, Report) {
         let Self { kv, request, started, .. } = *self;
         let directory = kv.cluster.catalog.current();
         let ranges = directory.ranges_in(self.keyspace.id, &self.scan().span);
         let mut queued: Vec<_> = ranges.filter_map(|range| kv.replicas.get(range.id)).collect();
         queued.iter().for_each(|handle| handle.group.feed().keep_history());
-        let (mut running, mut ready, mut first_error) = (FuturesUnordered::new(), Vec::new(), None);
+        let (mut running, mut ready, mut failed) =
+            (FuturesUnordered::new(), Vec::new(), Report::default());
         loop {
             while running.len() < CONCURRENT_MAX
                 && let Some(handle) = queued.pop()
             {
                 running.push(async move {
                     let serving = Serving { kv, handle: &handle, request, started };
+                    // Each range gets its own copy, so that their number has no limit.
+                    let mut moment = moment.clone();
                     let needed = match step {
-                        Step::Prepare => serving.prepare_for_pin(moment).await?,
-                        _ => serving.settle_for_pin(moment).await?,
+                        Step::Prepare => serving.prepare_for_pin(&moment).await?,
+                        _ => serving.settle_for_pin(&mut moment).await?,
                     };
-                    Ok::<_, Error>(Ready { handle, needed })
+                    Ok::<_, Error>((
+                        Ready { handle, needed },
+                        Some(moment).filter(Moment::needs_cut),
+                    ))
                 });
             }
             match running.next().await {
-                Some(Ok(replica)) => ready.push(replica),
-                Some(Err(error)) => first_error = first_error.or(Some(error)),
-                None => return (ready, first_error),
+                Some(Ok((replica, None))) => ready.push(replica),
+                Some(Ok((_, Some(next)))) => failed.add_next(next),
+                Some(Err(error)) => failed.error = failed.error.or(Some(error)),
+                None => return (ready, failed),
             }
         }
     }
@@ -115,15 +122,22 @@ impl Serving<'_> {
     }
 
     /// Waits until no further write can take effect by the moment. Returns the entry that the snapshot must have.
-    async fn settle_for_pin(&self, moment: &Moment) -> Result<Timestamp, Error> {
-        // Each range gets its own copy, so that their number has no limit.
+    ///
+    /// The result is useless if the moment then needs another cut.
+    async fn settle_for_pin(&self, moment: &mut Moment) -> Result<Timestamp, Error> {
+        if let Some(leader) = Box::pin(self.outside_cut(moment)).await? {
+            moment.require_leader(self.handle.record.keyspace, leader);
+            return Ok(moment.time());
+        }
         let mut listed = moment.clone();
         listed.list(self.handle.id(), moment.time());
         self.prepare(&listed).await?;
         if !InjectedBug::PinSkipsLocks.is_on() {
             self.wait_for_locks_before(moment.time()).await?;
         }
-        Ok(self.last_applied())
+        let (applied, spans) = (self.last_applied(), [self.request.span()]);
+        Box::pin(self.check_open_transactions(moment, &spans, applied)).await;
+        Ok(applied)
     }
 
     async fn wait_for_locks_before(&self, time: Timestamp) -> Result<(), Error> {
