@@ -74,7 +74,10 @@ async fn page_beside(script: &Script, leader: u32, write: wire::Command) -> Resu
 fn idle_ranges_share_one_round_trip_up_to_the_limit_of_a_page() {
     let key = |range: usize| format!("{range:02}");
     let split_at = (1..66).map(|range| key(range).into()).collect();
-    let keyspace = wire::CreateKeyspaceRequest { split_at, ..Default::default() };
+    // A strict count takes a cut, which needs further round trips between leaders in several regions.
+    let voter = |region: &str| wire::RegionReplicas { region: region.into(), replicas: 1 };
+    let place = ["eu", "us", "ap"].map(voter).to_vec();
+    let keyspace = wire::CreateKeyspaceRequest { split_at, place, ..Default::default() };
     play(regions(1), keyspace, async move |script| {
         let strict = &script.strict();
         try_join_all((0..66).map(|range| async move { strict.put(key(range), "v").await })).await?;
