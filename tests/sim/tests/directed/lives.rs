@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use latitude_client::wire::command::Operation;
 use latitude_client::{EntryValue, Event, Level, Scan, TypedValue, wire};
+use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
@@ -185,6 +186,51 @@ fn a_cart_that_was_refreshed_in_a_cut_comes_back_but_not_after_a_delete() {
             ensure_members(script, key, &["tea"]).await?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn hidden_content_reaches_a_new_leader_in_a_snapshot_and_is_dropped_after_the_cut() {
+    let place = vec![wire::RegionReplicas { region: "eu".into(), replicas: 5 }];
+    let sets = wire::CreateKeyspaceRequest { place, ..of_type(wire::ValueType::Set) };
+    play(layout(1313, 5), sets, async |script| {
+        script.split("m").await?;
+        for key in ["x", "y"] {
+            script.strict().with_ttl(TTL).set_add(key, "milk").await?;
+        }
+        // The meta range must keep its quorum, and node 1 answers the admin calls.
+        let mut ranges = script.host.client.admin().ranges("").await?;
+        ranges.retain(|range| range.keyspace == "(meta)");
+        let mut nodes = [5, 4, 3, 2];
+        nodes.sort_by_key(|node| ranges[0].replicas.iter().any(|replica| replica.node == *node));
+        let [cut_off, late, steady, ..] = nodes;
+        script
+            .until("the node has the keys", move |c| c.rows(cut_off).unwrap().values == 2)
+            .await?;
+        script.lead("x", steady).await?;
+        script.on(move |c| (c.isolate(cut_off), c.crash(late, Crash::Killed))).await;
+        write_at(script, cut_off, set_add("x", "tea"), Some(LONG_TTL_MS)).await?;
+        script.until("both keys expire", move |c| c.rows_with_hidden_lives(steady) == 2).await?;
+        // These entries replace all earlier ones in the log.
+        for _ in 0..20 {
+            script.strict().set_add("z", vec![0; 4 << 10]).await?;
+        }
+        sleep(2 * SECOND).await;
+        let installed = script.on(|cluster| cluster.snapshots_installed()).await;
+        script.on(move |cluster| cluster.restart(late)).await;
+        script.until("it has a snapshot", move |c| c.snapshots_installed() > installed).await?;
+        script.until("it has the content", move |c| c.rows_with_hidden_lives(late) == 2).await?;
+        // The node catches up with the log.
+        sleep(10 * SECOND).await;
+        script.lead("x", late).await?;
+        // The leader tries to drop the hidden content meanwhile.
+        sleep(10 * SECOND).await;
+        heal(script).await?;
+        ensure_members(script, "x", &["milk", "tea"]).await?;
+        let keeps_none = |cluster: &mut Cluster| {
+            cluster.nodes().into_iter().all(|node| cluster.rows_with_hidden_lives(node) == 0)
+        };
+        script.until("the hidden content is dropped", keeps_none).await
     });
 }
 
