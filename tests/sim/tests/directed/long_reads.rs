@@ -355,6 +355,30 @@ fn a_region_that_is_cut_off_exports_old_ranges_at_sequential() {
 }
 
 #[test]
+fn an_export_without_a_session_has_the_local_writes_of_its_node_if_they_can_be_folded() {
+    play(regions(13), split_at(&["m"]), async |script| {
+        open_accounts(script).await?;
+        let [near, ..] = script.nearest_first().await;
+        let keys = script.host.client_behind(near).keyspace(KEYSPACE).without_session();
+        let put_and_export = async |key: &'static str| {
+            keys.clone().with_level(Level::Causal).put(key, "1").await?;
+            let sequential = keys.clone().with_level(Level::Sequential);
+            anyhow::Ok(Export::begin(sequential, Scan::all()).await?.finish().await?)
+        };
+        let expected = format!("{ORIGINAL} z3=1");
+        assert_eq!(Box::pin(put_and_export("z3")).await?, expected);
+
+        sleep(4 * SECOND).await;
+        for far in (1..=3).filter(|node| *node != near) {
+            script.on(move |cluster| cluster.partition(near, far)).await;
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(Box::pin(put_and_export("z4")).await?, expected);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_strict_export_has_its_local_writes_and_the_keys_that_were_not_due() {
     play(layout(6, 3), split_at(&["m"]), async |script| {
         open_accounts(script).await?;

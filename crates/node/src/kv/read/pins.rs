@@ -109,9 +109,7 @@ impl LongRead<'_> {
         command.accept.clear();
         let operation = router::parse(&kv.cluster, command.clone(), keyspace, started)?.operation;
         // Steady changes can keep a snapshot from ending, but not a pin.
-        let deadline =
-            request.deadline - request.deadline.saturating_duration_since(Instant::now()) / 2;
-        let request = Request { operation, deadline, ..request.clone() };
+        let request = Request { operation, deadline: self.halfway(), ..request.clone() };
         match router::route_boxed(kv, &command, &request, keyspace, started).await {
             Ok(reply) => Ok(Some(reply)
                 .filter(|reply| page_of(reply).is_some_and(|page| page.resume.is_none()))),
@@ -122,6 +120,12 @@ impl LongRead<'_> {
 
     fn scan(&self) -> &Scan {
         self.request.scan().expect("only scans have a pin")
+    }
+
+    /// The deadline of a step that must leave time for another one.
+    fn halfway(&self) -> Instant {
+        let deadline = self.request.deadline;
+        deadline - deadline.saturating_duration_since(Instant::now()) / 2
     }
 
     fn give_up_at(&self) -> Instant {

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_consistency::Moment;
+use latitude_consistency::{Moment, Token};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
@@ -22,6 +22,7 @@ use super::LongRead;
 use super::message::{Pin, Report, Step, call};
 use crate::kv::deadlines::Wait;
 use crate::kv::read::cut::{self, Reach};
+use crate::kv::request::Request;
 use crate::kv::sessions::admit_session;
 use crate::kv::{at_moment, quorum, router};
 
@@ -31,7 +32,25 @@ const OTHER_NODES: Wait = Wait { fixed: Duration::from_millis(200), round_trips:
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl LongRead<'_> {
+    /// Without a session, a sequential read includes this node's local writes, unless they cannot be folded.
     pub(super) async fn begin(&self) -> Result<Pin, Error> {
+        let Self { kv, request, .. } = *self;
+        let is_implicit = request.session.is_none() && request.plan.level == Level::Sequential;
+        if is_implicit && kv.streams.may_have_own_unfolded() {
+            let mut own = Token::new(kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?);
+            kv.require_own_writes(&mut own, kv.streams.last_own_write());
+            let request =
+                Request { session: Some(own), deadline: self.halfway(), ..request.clone() };
+            let with_own = LongRead { request: &request, ..*self };
+            match Box::pin(with_own.pin_moment()).await {
+                Err(error) if matches!(error.kind(), Kind::Unavailable | Kind::Deadline) => {}
+                result => return result,
+            }
+        }
+        Box::pin(self.pin_moment()).await
+    }
+
+    async fn pin_moment(&self) -> Result<Pin, Error> {
         let Self { kv, keyspace, started, .. } = *self;
         let command = self.command_for_moment();
         let mut request = router::parse(&kv.cluster, command.clone(), keyspace, started)?;
