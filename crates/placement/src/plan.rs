@@ -41,7 +41,7 @@ use std::fmt;
 
 use latitude_types::{NodeId, RangeId};
 
-pub use central::central_region;
+pub use central::{central_region, leader_region};
 pub use cluster::{Cluster, Health, Keyspace, Node, Prefer, Range};
 pub use explain::{Explanation, explain};
 pub use gain::{NoGain, is_cpu_bound, split_gain};

@@ -1,11 +1,15 @@
 //! Moves leaders without a preference to the region from which strict requests are fastest.
 //!
+//! If no region is central, a keyspace's leaders gather where most of them are. A strict read of several ranges pauses
+//! their writers for one round trip between the leaders, so those must be near each other.
+//!
 //! This is weaker than a preference: it moves no voter, and a hot node still gives leaders to other regions. The
 //! thresholds for coming and for leaving differ, so that noise moves no leader back and forth.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use latitude_types::NodeId;
+use latitude_types::{KeyspaceId, NodeId};
 
 use super::planner::Planner;
 use super::{Cluster, Limits, Range, lead};
@@ -42,6 +46,33 @@ pub fn central_region<'a>(
     savings.max().map(|(_, region)| region)
 }
 
+/// Like [`central_region`], but without a central region the leader joins the others of its keyspace in `gathered`.
+pub fn leader_region<'a>(
+    round_trips: &RoundTrips,
+    clients: &[&str],
+    voters: &[&'a str],
+    (leader, gathered): (&str, &str),
+) -> Option<&'a str> {
+    central_region(round_trips, clients, voters, leader).or_else(|| {
+        let is_far = round_trips.between(leader, gathered)? >= ATTRACTS.time;
+        let stays = central_region(round_trips, clients, voters, gathered).is_none();
+        voters.iter().copied().find(|region| is_far && stays && *region == gathered)
+    })
+}
+
+/// The region with the most leaders of each keyspace, among the ranges that have no preference.
+pub(super) fn gathered<'a>(planner: &Planner<'a>) -> BTreeMap<KeyspaceId, &'a str> {
+    let mut leaders = BTreeMap::<_, BTreeMap<_, usize>>::new();
+    for range in planner.cluster.ranges.values() {
+        if let Some(region) = voter_regions(planner, range).and_then(|of| of.first().copied()) {
+            *leaders.entry(range.keyspace).or_default().entry(region).or_default() += 1;
+        }
+    }
+    let most =
+        |counts: BTreeMap<&'a str, usize>| counts.into_iter().max_by_key(|(_, count)| *count);
+    leaders.into_iter().filter_map(|(keyspace, counts)| Some((keyspace, most(counts)?.0))).collect()
+}
+
 /// A voter in the central region that has room for the range's leader, if that is elsewhere.
 pub(super) fn better_leader(planner: &Planner<'_>, range: &Range) -> Option<NodeId> {
     attracting(planner, range, range.leader()?)
@@ -52,7 +83,9 @@ fn attracting(planner: &Planner<'_>, range: &Range, leader: NodeId) -> Option<No
     let cluster = planner.cluster;
     let voters = voter_regions(planner, range).filter(|_| !range.is_unmeasured)?;
     let present = cluster.nodes.get(&leader)?.region.as_str();
-    let region = central_region(&cluster.round_trips, &planner.regions, &voters, present)?;
+    let gathered = *planner.gathered.get(&range.keyspace)?;
+    let region =
+        leader_region(&cluster.round_trips, &planner.regions, &voters, (present, gathered))?;
     let moved = range.traffic.total(Kind::LEADER_OPS).peak();
     let has_room =
         |node| moved < IDLE || work(planner, node) + moved < ROOM * cluster.thresholds.hot;
@@ -78,7 +111,11 @@ pub(super) fn retains(planner: &Planner<'_>, range: &Range, from: NodeId, to: No
     let relieves = work(planner, from) >= cluster.thresholds.hot
         && range.traffic.total(Kind::LEADER_OPS).steady() >= IDLE;
     let back = (cluster.nodes[&to].region.as_str(), cluster.nodes[&from].region.as_str());
-    !relieves && saving(&cluster.round_trips, &planner.regions, &voters, back, RETAINS).is_some()
+    let leaves_others = planner.gathered.get(&range.keyspace) == Some(&back.1)
+        && back.0 != back.1
+        && cluster.round_trips.between(back.0, back.1).is_some_and(|time| time >= RETAINS.time);
+    let saves = saving(&cluster.round_trips, &planner.regions, &voters, back, RETAINS).is_some();
+    !relieves && (leaves_others || saves)
 }
 
 /// Whether distance keeps the leader in its region. For explanations: it visits the whole cluster.

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_types::{NodeId, RangeId, ReplicaId};
+use latitude_types::{KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use super::slots::Slots;
 use super::{
-    Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, Split, heat,
+    Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, Split, central,
+    heat,
 };
 use crate::Replicas;
 use crate::load::{Kind, Thresholds};
@@ -27,6 +28,8 @@ pub(super) struct Planner<'a> {
     pub(super) nodes: BTreeMap<NodeId, NodeStats<'a>>,
     /// The regions that have nodes.
     pub(super) regions: Vec<&'a str>,
+    /// The region that had the most leaders of each keyspace when the round began.
+    pub(super) gathered: BTreeMap<KeyspaceId, &'a str>,
     /// The number of nodes that are not leaving.
     pub(super) staying: usize,
     bytes_mean: f64,
@@ -112,6 +115,7 @@ impl<'a> Planner<'a> {
             limits,
             nodes: cluster.nodes.iter().map(|(id, node)| (*id, stats(node))).collect(),
             regions: regions.iter().copied().map(String::as_str).collect(),
+            gathered: BTreeMap::new(),
             staying: cluster.nodes.values().filter(|node| !node.is_leaving).count(),
             bytes_mean: (bytes / ranges).max(mean_min as f64),
             busy: BTreeSet::new(),
@@ -120,6 +124,7 @@ impl<'a> Planner<'a> {
             too_large: Vec::new(),
             plan: Plan::default(),
         };
+        planner.gathered = central::gathered(&planner);
         for (id, range) in &cluster.ranges {
             let load = planner.load(range);
             for replica in range.record.current.iter() {

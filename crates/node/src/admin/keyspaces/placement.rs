@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use latitude_directory::NodeState;
 use latitude_placement::geography::RoundTrips;
-use latitude_placement::plan::central_region;
+use latitude_placement::plan::leader_region;
 use latitude_placement::{NodeInfo, PerRegion, Policy, ReplicaSet, place};
 use latitude_types::{Error, NodeId};
 use tokio::time::{Instant, sleep, timeout};
@@ -73,9 +73,11 @@ pub(super) async fn lead_from_best_region(kv: &Kv, prefer: &str, placed: &mut [R
         round_trips = loads.await.unwrap_or_default().round_trips(&directory);
     }
     let region = |node: &NodeId| directory.node(*node).map_or("", |record| record.region.as_str());
+    let first = placed.first().and_then(|set| set.voters.first()).map_or("", region);
     for ReplicaSet { voters, .. } in placed {
         let regions: Vec<&str> = voters.iter().map(region).collect();
-        let best = central_region(&round_trips, &clients, &regions, regions[0]).unwrap_or(prefer);
+        let best =
+            leader_region(&round_trips, &clients, &regions, (regions[0], first)).unwrap_or(prefer);
         if let Some(index) =
             voters.iter().position(|node| region(node) == best && cluster.is_live(*node))
         {

@@ -42,17 +42,29 @@ fn leaders_move_to_the_central_region_and_stay_for_half_the_gain() {
     assert!(explain(&cluster, RangeId(1), "k").unwrap().reasons[1].contains("central region"));
     cluster.round_trips = round_trips([80, 160, 190]);
     assert_eq!(leaders(&mut cluster), [0, 12, 0]);
-    cluster.round_trips = round_trips([80, 160, 165]);
-    assert_eq!(leaders(&mut cluster), [6, 6, 0]);
+    cluster.round_trips = round_trips([5, 5, 5]);
+    assert_eq!(leaders(&mut cluster), [0, 12, 0]);
+    cluster.round_trips = round_trips([4, 4, 4]);
+    assert_eq!(leaders(&mut cluster), [4, 4, 4]);
 }
 
 #[test]
-fn leaders_stay_spread_below_a_gain_of_10_ms_and_20_percent() {
-    for ms in [[0, 0, 9], [1, 1, 90], [12, 12, 21], [100, 100, 124]] {
+fn leaders_stay_spread_over_regions_within_10_ms() {
+    for ms in [[0, 0, 9], [9, 9, 9]] {
         assert_eq!(leaders(&mut spread(ms)), [4, 4, 4], "{ms:?}");
     }
-    for ms in [[12, 12, 22], [100, 100, 125]] {
-        assert_eq!(leaders(&mut spread(ms)), [0, 12, 0], "{ms:?}");
+}
+
+#[test]
+fn below_a_gain_of_10_ms_and_20_percent_leaders_gather_where_most_are() {
+    for (ms, expected) in [
+        ([10, 10, 10], [13, 0, 0]),
+        ([12, 12, 21], [13, 0, 0]),
+        ([100, 100, 124], [13, 0, 0]),
+        ([12, 12, 22], [0, 13, 0]),
+        ([100, 100, 125], [0, 13, 0]),
+    ] {
+        assert_eq!(leaders(&mut spread(ms).with_ranges(1, &[1, 2, 3])), expected, "{ms:?}");
     }
 }
 
@@ -64,8 +76,8 @@ fn a_preference_overrides_the_central_region() {
 #[test]
 fn a_hot_central_node_gives_leaders_away_until_the_load_ends() {
     // At the first rate, no single range is busy.
-    for rate in [240.0, 1000.0] {
-        let mut cluster = spread(WORLD);
+    for (rate, ms) in [(240.0, WORLD), (1000.0, WORLD), (1000.0, [50, 50, 50])] {
+        let mut cluster = spread(ms);
         cluster.settle();
         (1..=12).for_each(|range| cluster.send(range, Kind::StrictRead, &[("eu", rate)]));
         assert!(leaders(&mut cluster)[1] <= 10, "{rate}");
