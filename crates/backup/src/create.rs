@@ -110,6 +110,8 @@ pub struct Backup {
     findings: Findings,
     /// The transactions that the last moment lacks.
     undecided: Vec<Undecided>,
+    /// The gap of a last moment that is not the time of a cut.
+    failed_cut: Option<String>,
     /// The memory of the records that are in no step yet.
     pending_bytes: usize,
     /// Rotates the order in which the watches are read, so that none starves.
@@ -185,6 +187,7 @@ impl Backup {
             keyspaces: last.keyspaces.into_iter().map(Followed::from).collect(),
             findings: Findings::default(),
             undecided: Vec::new(),
+            failed_cut: None,
             pending_bytes: 0,
             turn: 0,
             saved: Saved::default(),
@@ -237,14 +240,15 @@ impl Backup {
         Ok(())
     }
 
-    /// Repeats barriers until the records have an exact moment, and returns it.
+    /// Repeats barriers until the records have an exact moment, and then until they have the time of a cut. Returns that.
     async fn reach_moment(&mut self) -> Result<Timestamp> {
         let (mut wanted, mut restarts, mut stuck_since) = (None, 0, None);
+        let (mut cut, mut has_no_cut) = (None, false);
         loop {
             let complete_to = self.barrier().await?;
             // A keyspace that is missing here may have changes before that time.
             if self.refresh_keyspaces().await? {
-                restarts += 1;
+                (restarts, cut) = (restarts + 1, None);
                 if restarts == RESTARTS_MAX {
                     let message = "the backup reaches no moment, because keyspaces are created or dropped all the time";
                     return Err(
@@ -269,11 +273,29 @@ impl Backup {
             let complete_to = self.findings.moment(complete_to);
             // A range whose clock is ahead has reported changes that the others have not reached yet.
             let wanted = *wanted.get_or_insert(self.newest_change);
-            if complete_to >= wanted.max(self.exact_from) {
-                return Ok(complete_to);
+            let earliest = wanted.max(self.exact_from);
+            match cut.filter(|time| *time >= earliest) {
+                Some(time) if complete_to >= time => return Ok(time),
+                None if complete_to >= earliest && (has_no_cut || self.has_dropped()) => {
+                    return Ok(complete_to);
+                }
+                // Changes arrive during this call, so another barrier must follow even if it fails.
+                None if complete_to >= earliest => {
+                    cut = self.take_cut().await?;
+                    has_no_cut = cut.is_none();
+                }
+                _ => self.read_during(sleep_until(Instant::now() + BARRIER_PAUSE)).await?,
             }
-            self.read_during(sleep_until(Instant::now() + BARRIER_PAUSE)).await?;
         }
+    }
+
+    /// Requests the time of one instant. At any other time, a leader with a slow clock may have written the second of two
+    /// writes below it, and another leader the first above it. Without a cut, the data is still worth saving.
+    async fn take_cut(&mut self) -> Result<Option<Timestamp>> {
+        let (client, ids) = (self.client.clone(), self.keyspaces.iter().map(|of| of.id).collect());
+        let cut = self.read_during(Box::pin(client.admin().cut(ids))).await?;
+        self.failed_cut = cut.as_ref().err().map(|error| gaps::no_instant(&error.message));
+        Ok(cut.unwrap_or_default())
     }
 
     /// The gaps of the current save, without its omitted transactions.
@@ -284,6 +306,7 @@ impl Backup {
             found.push(gaps::unconfirmed(&self.saved.unfolded));
         }
         found.extend(self.has_restore.then(gaps::unfinished_restore));
+        found.extend(self.failed_cut.clone());
         found
     }
 

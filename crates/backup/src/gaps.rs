@@ -17,6 +17,10 @@ pub(crate) fn unfinished_restore() -> String {
         .into()
 }
 
+pub(crate) fn no_instant(cause: &str) -> String {
+    format!("the backup may have the second of two close writes without the first: {cause}")
+}
+
 /// The gap of a transaction that a save has omitted.
 pub fn omitted_transaction(id: &str) -> String {
     format!(

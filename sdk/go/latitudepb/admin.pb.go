@@ -7141,7 +7141,9 @@ func (x *ListUsersReply) GetRoles() []*RoleGrant {
 type ExportKeyspacesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For restores: the call fails as CreateKeyspace would with these settings, except that the name may be in use.
-	Check         *CreateKeyspaceRequest `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	Check *CreateKeyspaceRequest `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	// For saves: the ids of the keyspaces whose `cut_time` is wanted. Needs the right to read them.
+	Cut           []uint32 `protobuf:"varint,2,rep,packed,name=cut,proto3" json:"cut,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7183,9 +7185,19 @@ func (x *ExportKeyspacesRequest) GetCheck() *CreateKeyspaceRequest {
 	return nil
 }
 
+func (x *ExportKeyspacesRequest) GetCut() []uint32 {
+	if x != nil {
+		return x.Cut
+	}
+	return nil
+}
+
 type ExportKeyspacesReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspaces     []*ExportedKeyspace    `protobuf:"bytes,1,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Keyspaces []*ExportedKeyspace    `protobuf:"bytes,1,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	// The commit timestamp of one instant during the call. In the keyspaces of `cut`, the writes that were acknowledged
+	// before that instant are at or below it, and those that begin later are above it. 0 below feature level 10.
+	CutTime       uint64 `protobuf:"varint,2,opt,name=cut_time,json=cutTime,proto3" json:"cut_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7225,6 +7237,13 @@ func (x *ExportKeyspacesReply) GetKeyspaces() []*ExportedKeyspace {
 		return x.Keyspaces
 	}
 	return nil
+}
+
+func (x *ExportKeyspacesReply) GetCutTime() uint64 {
+	if x != nil {
+		return x.CutTime
+	}
+	return 0
 }
 
 type ExportedKeyspace struct {
@@ -9842,11 +9861,13 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x10ListUsersRequest\"g\n" +
 	"\x0eListUsersReply\x12'\n" +
 	"\x05users\x18\x01 \x03(\v2\x11.latitude.v1.UserR\x05users\x12,\n" +
-	"\x05roles\x18\x02 \x03(\v2\x16.latitude.v1.RoleGrantR\x05roles\"R\n" +
+	"\x05roles\x18\x02 \x03(\v2\x16.latitude.v1.RoleGrantR\x05roles\"d\n" +
 	"\x16ExportKeyspacesRequest\x128\n" +
-	"\x05check\x18\x01 \x01(\v2\".latitude.v1.CreateKeyspaceRequestR\x05check\"S\n" +
+	"\x05check\x18\x01 \x01(\v2\".latitude.v1.CreateKeyspaceRequestR\x05check\x12\x10\n" +
+	"\x03cut\x18\x02 \x03(\rR\x03cut\"n\n" +
 	"\x14ExportKeyspacesReply\x12;\n" +
-	"\tkeyspaces\x18\x01 \x03(\v2\x1d.latitude.v1.ExportedKeyspaceR\tkeyspaces\"s\n" +
+	"\tkeyspaces\x18\x01 \x03(\v2\x1d.latitude.v1.ExportedKeyspaceR\tkeyspaces\x12\x19\n" +
+	"\bcut_time\x18\x02 \x01(\x04R\acutTime\"s\n" +
 	"\x10ExportedKeyspace\x12\x1f\n" +
 	"\vkeyspace_id\x18\x01 \x01(\rR\n" +
 	"keyspaceId\x12>\n" +

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
-use latitude_types::{Error, KeyspaceId, Kind, NodeId, RangeId, Reason, Result};
+use latitude_types::{Error, KeyspaceId, Kind, NodeId, RangeId, Reason, Result, Timestamp};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
@@ -311,10 +311,20 @@ impl Admin {
         Ok(reply.await?.keyspaces)
     }
 
+    /// Returns the commit timestamp of one instant during the call, for these keyspace ids. `None` below feature level 10.
+    #[doc(hidden)]
+    pub async fn cut(&self, keyspaces: Vec<u32>) -> Result<Option<Timestamp>> {
+        let request = v1::ExportKeyspacesRequest { check: None, cut: keyspaces };
+        let reply = self.read(request, |mut admin, request| {
+            Box::pin(async move { admin.export_keyspaces(request).await })
+        });
+        Ok(Some(Timestamp(reply.await?.cut_time)).filter(|time| *time != Timestamp::ZERO))
+    }
+
     /// Fails if a keyspace with these settings could not be created, unless the only reason is that it exists.
     #[doc(hidden)]
     pub async fn check_keyspace(&self, settings: v1::CreateKeyspaceRequest) -> Result<()> {
-        let request = v1::ExportKeyspacesRequest { check: Some(settings) };
+        let request = v1::ExportKeyspacesRequest { check: Some(settings), cut: Vec::new() };
         let reply = self.read(request, |mut admin, request| {
             Box::pin(async move { admin.export_keyspaces(request).await })
         });

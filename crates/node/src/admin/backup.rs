@@ -1,37 +1,59 @@
 //! The calls that backups and restores need besides watches and writes.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use bytes::Bytes;
 use latitude_directory::{
     ANONYMOUS, Directory, ExpiringToken, KeyspaceRecord, ROOT, User, is_restore_keyspace,
 };
 use latitude_placement::SPLIT_RANGES_MAX;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeySpan, Rate};
+use latitude_types::{Error, KeySpan, KeyspaceId, Rate, Reason};
+use tokio::time::Instant;
 
+use super::backup_records::may_save;
 use super::invalid;
 use super::keyspaces::{homes, keyspace_status};
 use super::users::{
     SUBJECT_LEN_MAX, TOKENS_MAX, check_name, check_tokens_can_expire, propagate, revoke_from_all,
     role_from_wire, role_to_wire, user_to_wire,
 };
+use crate::auth::access::Principal;
 use crate::cluster::Cluster;
+use crate::kv::deadlines::Wait;
+use crate::kv::read::cut::whole;
 use crate::kv::{Kv, meta};
 use crate::replica::Replicas;
 
 /// The start of every password hash that a node creates. The parameters bound the time and memory of a login.
 const HASH_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const HASH_LEN_MAX: usize = 256;
+/// How long the leaders may take to agree on the moment of a backup.
+const CUT_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(5), round_trips: 12 };
 
 pub(crate) async fn export_keyspaces(
-    replicas: &Replicas,
+    kv: &Kv,
+    principal: &Principal,
+    cut: &[u32],
 ) -> Result<v1::ExportKeyspacesReply, Error> {
-    let directory = meta::newest_with_quorum(replicas).await?;
+    let until = Instant::now() + CUT_TIMEOUT.duration(&kv.cluster.peers);
+    let directory = meta::newest_with_quorum(&kv.replicas).await?;
+    let wanted: BTreeSet<_> = cut.iter().copied().map(KeyspaceId).collect();
+    let cut: Vec<_> =
+        directory.keyspaces().map(|record| record.id).filter(|id| wanted.contains(id)).collect();
+    // A cut pauses writers, so it needs the same right as a read that takes one.
+    if !may_save(principal, &directory, &cut) {
+        let message = "the moment of a backup needs the right `read` on all keys of its keyspaces";
+        return Err(Error::new(Reason::PermissionDenied, message));
+    }
+    let time = whole::of_keyspaces(kv, &cut.into_iter().collect(), until).await?;
     let exported = |record: &KeyspaceRecord| v1::ExportedKeyspace {
         keyspace_id: record.id.0,
         settings: Some(settings(&directory, record)),
     };
     let keyspaces = directory.keyspaces().map(|record| exported(record)).collect();
-    Ok(v1::ExportKeyspacesReply { keyspaces })
+    Ok(v1::ExportKeyspacesReply { keyspaces, cut_time: time.unwrap_or_default().0 })
 }
 
 /// The request that creates a keyspace like this one.

@@ -85,7 +85,11 @@ fn check_place(place: &str) -> Result<(), Error> {
 }
 
 /// A user who cannot make a backup must not silence its alert.
-fn may_save(principal: &Principal, directory: &Directory, keyspaces: &[KeyspaceId]) -> bool {
+pub(super) fn may_save(
+    principal: &Principal,
+    directory: &Directory,
+    keyspaces: &[KeyspaceId],
+) -> bool {
     let Some(user) = principal.user() else { return true };
     let (right, span, level) = (Right::Read, &KeySpan::all(), Level::Sequential);
     directory.keyspaces().filter(|record| keyspaces.contains(&record.id)).all(|record| {

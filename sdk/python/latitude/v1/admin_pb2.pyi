@@ -401,16 +401,20 @@ class ExplainRangeRequest(_message.Message):
     def __init__(self, range_id: _Optional[int] = ...) -> None: ...
 
 class ExportKeyspacesReply(_message.Message):
-    __slots__ = ["keyspaces"]
+    __slots__ = ["cut_time", "keyspaces"]
+    CUT_TIME_FIELD_NUMBER: _ClassVar[int]
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    cut_time: int
     keyspaces: _containers.RepeatedCompositeFieldContainer[ExportedKeyspace]
-    def __init__(self, keyspaces: _Optional[_Iterable[_Union[ExportedKeyspace, _Mapping]]] = ...) -> None: ...
+    def __init__(self, keyspaces: _Optional[_Iterable[_Union[ExportedKeyspace, _Mapping]]] = ..., cut_time: _Optional[int] = ...) -> None: ...
 
 class ExportKeyspacesRequest(_message.Message):
-    __slots__ = ["check"]
+    __slots__ = ["check", "cut"]
     CHECK_FIELD_NUMBER: _ClassVar[int]
+    CUT_FIELD_NUMBER: _ClassVar[int]
     check: CreateKeyspaceRequest
-    def __init__(self, check: _Optional[_Union[CreateKeyspaceRequest, _Mapping]] = ...) -> None: ...
+    cut: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, check: _Optional[_Union[CreateKeyspaceRequest, _Mapping]] = ..., cut: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ExportUsersRequest(_message.Message):
     __slots__ = []

@@ -371,7 +371,9 @@ impl Admin for Services {
         if let Some(settings) = &request.get_ref().check {
             keyspaces::plan_keyspace(&control.kv, settings).await.map_err(status)?;
         }
-        admin::backup::export_keyspaces(&control.replicas).await.map(Response::new).map_err(status)
+        let (principal, cut) = (principal(&request)?, &request.get_ref().cut);
+        let reply = admin::backup::export_keyspaces(&control.kv, &principal, cut).await;
+        reply.map(Response::new).map_err(status)
     }
 
     async fn record_backup(

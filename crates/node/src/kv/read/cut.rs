@@ -13,6 +13,7 @@ mod confirm;
 mod driver;
 mod member;
 mod message;
+pub(crate) mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

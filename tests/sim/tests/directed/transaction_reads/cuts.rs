@@ -174,6 +174,55 @@ fn reads_have_whole_transactions_despite_skewed_clocks() {
     race(3, HIGH, true);
 }
 
+/// Each write at the slow clocks has a lower timestamp than the write before it, unless a cut lies between them.
+#[test]
+fn the_time_of_a_backup_divides_the_writes_in_their_real_order() {
+    play(layout(11, 6), split_at(&["m"]), async |script| {
+        arrange(script, LOW, HIGH).await?;
+        script.on(|cluster| delay_all(cluster, &LOW, &HIGH, SECOND / 10)).await;
+        script.on(|cluster| LOW.map(|node| cluster.skew(node, SKEW_MS))).await;
+        let keyspaces = script.host.client.admin().export_keyspaces().await?;
+        let is_written = |it: &&wire::ExportedKeyspace| {
+            it.settings.as_ref().is_some_and(|it| it.name == latitude_sim::workload::KEYSPACE)
+        };
+        let id = keyspaces.iter().find(is_written).context("no keyspace")?.keyspace_id;
+        let is_done = &Cell::new(false);
+        let writer = Box::pin(async {
+            let sends = [script.host.connect(LOW[0])?, script.host.connect(HIGH[0])?];
+            let mut times = Vec::new();
+            for index in [0, 1].into_iter().cycle().take_while(|_| !is_done.get()) {
+                let receipt = wire::ReceiptDetail::Full.into();
+                let write = wire::Command { receipt, ..strict(put(KEYS[index], "v")) };
+                times.push(sends[index](write).await?.receipt.context("no receipt")?.as_of);
+            }
+            anyhow::Ok(times)
+        });
+        let backups = Box::pin(async {
+            let mut cuts = Vec::new();
+            for turn in 0..6 {
+                sleep(SECOND / 2).await;
+                let client = script.host.client_behind([2, 5][turn % 2]);
+                cuts.push(client.admin().cut(vec![id]).await?.context("no cut")?.0);
+                match turn {
+                    1 => script.split("p").await?,
+                    3 => script.lead("x", HIGH[1]).await?,
+                    _ => {}
+                }
+            }
+            sleep(SECOND / 2).await;
+            is_done.set(true);
+            anyhow::Ok(cuts)
+        });
+        let (times, cuts) = try_join!(writer, backups)?;
+        ensure!(!times.is_sorted(), "the clocks are not skewed");
+        for cut in cuts {
+            let are_after: Vec<_> = times.iter().map(|time| *time > cut).collect();
+            ensure!(are_after.is_sorted() && !are_after[0] && are_after.contains(&true), "{cut}");
+        }
+        Ok(())
+    });
+}
+
 /// Rule 2.
 #[test]
 fn a_driver_that_dies_blocks_no_write() {
