@@ -3,10 +3,11 @@
 pub(super) mod ahead;
 mod causal;
 pub(crate) mod cut;
+mod entries;
 mod follower;
-pub(crate) mod full;
 mod gaps;
 pub(super) mod locks;
+pub(crate) mod old_pages;
 pub(super) mod page;
 pub(super) mod past;
 pub(super) mod pins;
@@ -385,6 +386,12 @@ fn apply_change(
         v1::Row { expiry, ..values::row(key, value, change.version) }
     });
     rows.splice(at..at + replaced, row);
+}
+
+/// The bytes of the keys and values.
+pub(super) fn size_of_rows(rows: &[v1::Row]) -> usize {
+    let typed_len = |row: &v1::Row| row.typed.as_ref().map_or(0, prost::Message::encoded_len);
+    rows.iter().map(|row| row.key.len() + row.value.len() + typed_len(row)).sum()
 }
 
 /// Ends a page after this many rows. It has at most one mark.

@@ -187,9 +187,9 @@ fn patient(command: wire::Command) -> wire::Command {
 }
 
 #[test]
-fn a_stale_draft_gets_the_writes_from_before_the_scan_or_of_its_session() {
+fn a_stale_replica_gets_the_writes_from_before_the_scan_or_of_its_session() {
     with_stale_replica(false, async |script, reader, writer| {
-        // The replica is complete up to the moment of the drafts.
+        // The replica has all earlier entries.
         sleep(SECOND).await;
         script.send(writer, Level::Strict, put("x", "1")).await?;
         let scan = wire::Command { receipt: wire::ReceiptDetail::Full.into(), ..strict(full()) };
@@ -212,7 +212,7 @@ fn a_stale_draft_gets_the_writes_from_before_the_scan_or_of_its_session() {
 }
 
 #[test]
-fn a_page_replaces_the_rows_that_were_deleted_since_its_draft() {
+fn a_page_replaces_the_rows_that_were_deleted_after_its_replica() {
     with_stale_replica(false, async |script, reader, writer| {
         for key in ["n", "o"] {
             script.strict().put(key, "old").await?;
@@ -230,7 +230,7 @@ fn a_page_replaces_the_rows_that_were_deleted_since_its_draft() {
 }
 
 #[test]
-fn a_page_starts_again_if_its_draft_is_from_before_a_split() {
+fn a_page_has_the_child_of_a_split_that_its_replica_lacks() {
     with_stale_replica(false, async |script, reader, writer| {
         script.on(move |cluster| cluster.delay(writer, reader, SECOND / 5)).await;
         let has_split = async || {
@@ -291,9 +291,9 @@ fn a_page_has_the_unfolded_writes_of_its_session_or_its_node() {
     });
 }
 
-/// Each writer counts in the last range first. So a scan in order never finds a higher count in an earlier range.
+/// Each writer counts in the last range first. So no instant has a higher count in an earlier range.
 #[test]
-fn a_full_page_of_busy_ranges_without_transactions_keeps_the_scan_order() {
+fn a_full_page_of_busy_ranges_is_a_snapshot_and_keeps_the_order_of_writes() {
     const WRITERS: usize = 8;
     play(layout(8, 3), counters(3, WRITERS), async |script| {
         script.host.send(1, add_all((0..3 * WRITERS).map(|number| (number, 1)))).await?;
@@ -309,16 +309,13 @@ fn a_full_page_of_busy_ranges_without_transactions_keeps_the_scan_order() {
             anyhow::Ok(())
         });
         let reader = Box::pin(async {
-            let mut in_scan_order = 0;
             for _ in 0..8 {
                 let page = result(script, 1, strict(full())).await?;
                 let counts = balances(&page);
                 let is_ordered = |writer| counts.iter().skip(writer).step_by(WRITERS).is_sorted();
                 ensure!(counts.len() == 3 * WRITERS && (0..WRITERS).all(is_ordered), "{counts:?}");
-                in_scan_order += usize::from(!page.snapshot);
+                ensure!(page.snapshot);
             }
-            ensure!(in_scan_order > 0, "all pages claim both one moment and the order");
-            ensure!(result(script, 1, strict(snapshot())).await?.snapshot);
             is_done.set(true);
             Ok(())
         });
@@ -383,7 +380,7 @@ fn with_leases_twelve_idle_ranges_take_one_round_trip() {
 
 /// Six regions, so that each range is on other nodes than its neighbours.
 #[test]
-fn ranges_on_many_nodes_are_drafted_together_within_the_limits_of_the_page() {
+fn ranges_on_many_nodes_are_read_together_within_the_limits_of_the_page() {
     let regions = ["a", "b", "c", "d", "e", "f"].map(String::from).to_vec();
     play(Layout { regions, ..layout(12, 6) }, numbered(40, 4), async |script| {
         let (keys, value) = (script.strict(), vec![0; 100]);
@@ -431,6 +428,18 @@ fn at_most_five_requests_pass_299_empty_ranges() {
             }
             assert_eq!((requests, rows), (expected, 1), "{level}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn below_level_10_only_a_requested_snapshot_has_one_moment() {
+    play(Layout { founding_level: Some(9), ..layout(13, 3) }, split_at(&["m"]), async |script| {
+        for key in ["a", "x"] {
+            script.strict().put(key, "v").await?;
+        }
+        assert_eq!(page(script, 1, strict(full())).await?, "a=v x=v");
+        assert_eq!(page(script, 1, strict(snapshot())).await?, "a=v x=v snapshot");
         Ok(())
     });
 }

@@ -35,7 +35,7 @@ use crate::control::{Control, health, loads, members, retirement};
 use crate::host::frames::gather::{Sharing, expects_more_replies};
 use crate::host::frames::take_frame_messages;
 use crate::host::tasks::spawn_detached;
-use crate::kv::read::{cut, full};
+use crate::kv::read::{cut, old_pages};
 use crate::kv::watch::poll;
 use crate::replica::{distant, idle};
 use crate::streams;
@@ -376,9 +376,7 @@ impl Peer {
 
     fn page(&self, call: Call, body: Bytes) -> Reply {
         let kv = Arc::clone(&self.control.kv);
-        Reply::Later(Box::pin(
-            async move { call.success(full::source::on_message(&kv, body).await) },
-        ))
+        Reply::Later(Box::pin(async move { call.success(old_pages::on_message(&kv, body).await) }))
     }
 
     fn fold(&self, call: Call, body: Bytes) -> Reply {

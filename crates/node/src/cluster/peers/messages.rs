@@ -172,7 +172,7 @@ impl Peers {
         self.queue(pb::MessageKind::Cut, to, RangeId(0), Class::Heartbeat, body)
     }
 
-    /// Sends a call for a part of a full page.
+    /// Sends a call for the page of a 0.6.0 node.
     pub(crate) async fn page(&self, node: NodeId, body: Bytes) -> Result<Bytes, TransportError> {
         let to = ReplicaId { node, ..ReplicaId::default() };
         self.queue(pb::MessageKind::Page, to, RangeId(0), Class::Stream, body).await

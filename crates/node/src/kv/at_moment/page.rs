@@ -1,4 +1,4 @@
-//! Reads the page of a snapshot at a moment, over the bounds of ranges.
+//! Reads a snapshot or a full page at a moment, over the bounds of ranges.
 //!
 //! Several ranges are read at once, and their rows are added in the order of the scan. A page reads one row more than it
 //! returns, which shows whether the span has more.
@@ -15,8 +15,7 @@ use tokio::time::timeout_at;
 
 use super::{Parts, Read, moment_of, runs_again};
 use crate::kv::deadlines::Wait;
-use crate::kv::read::full::messages::size;
-use crate::kv::read::{rest_of_span, truncate_page};
+use crate::kv::read::{rest_of_span, size_of_rows, truncate_page};
 use crate::kv::request::{Paging, Scan};
 
 /// The most ranges that are read at once.
@@ -49,7 +48,7 @@ impl Page<'_> {
         for row in rows {
             let fits = self.rows.len() < self.scan.rows_max && self.bytes < self.scan.bytes_max;
             self.fitting += usize::from(fits);
-            self.bytes += size(std::slice::from_ref(&row));
+            self.bytes += size_of_rows(std::slice::from_ref(&row));
             self.rows.push(row);
         }
     }
@@ -119,7 +118,7 @@ impl Read<'_> {
             let Some(v1::reply::Result::Scan(part)) = parts.add(reply)? else { return Ok(None) };
             let is_short = piece.has_all_room
                 && part.rows.len() < piece.rows_max.min(scan.rows_max)
-                && size(&part.rows) < piece.bytes_max.min(scan.bytes_max);
+                && size_of_rows(&part.rows) < piece.bytes_max.min(scan.bytes_max);
             page.add(part.rows);
             if page.has_spare_row() {
                 break None;

@@ -1,4 +1,4 @@
-//! Reads several ranges for a single request: a `get_many` or a snapshot. Its moment never reaches a client.
+//! Reads several ranges for a single request: a `get_many`, a snapshot or a full page. Its moment never reaches a client.
 
 use std::time::Duration;
 

@@ -2,23 +2,30 @@
 //!
 //! ```text
 //!   read the first range ─┬─ it fills the page ───────────────────────────────┬─▶ filter or aggregate
-//!                         ├─ a snapshot: read it at a moment ──────────────────┤
-//!                         ├─ a full page: assemble it (full.rs) ───────────────┤
+//!                         ├─ a snapshot or a full page: read it at a moment ──┤
 //!                         └─ otherwise, or if a full page fails: read ahead ──┘
 //! ```
+
+use std::time::Duration;
 
 use latitude_consensus::Transport;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, Level, Reason};
+use tokio::time::Instant;
 
-use super::{Observed, full, read_scan};
+use super::{Observed, cut, read_scan};
 use crate::kv::at_moment::single::{self, Shown};
+use crate::kv::deadlines::Wait;
 use crate::kv::request::{Paging, Scan};
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::closed_timestamps::gone;
 
 /// A scan of at most this many rows usually ends in its first range, so it does no work in advance.
 pub(in crate::kv) const SHORT_ROWS_MAX: usize = 100;
+/// A full page gives way to an ordinary one after this time, or after a third of the request's remaining time.
+const FULL_PAGE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 8 };
+/// With less time than this, a full page is not attempted.
+const FULL_PAGE_TIME_MIN: Wait = Wait { fixed: Duration::ZERO, round_trips: 2 };
 
 impl Serving<'_> {
     /// Serves one page of a scan or a query.
@@ -69,16 +76,13 @@ impl Serving<'_> {
 
     /// Reads a full page or a snapshot from all its ranges.
     async fn assemble(&self, scan: &Scan) -> Result<Answer, Error> {
-        if !scan.is_snapshot() {
-            return full::assemble(self, scan).await;
-        }
+        let until = if scan.is_snapshot() { self.give_up_at() } else { self.full_page_deadline()? };
         let Self { kv, handle, request, started } = *self;
         let directory = kv.cluster.catalog.current();
         let keyspace = directory.keyspaces().find(|record| record.id == handle.record.keyspace);
         let (command, keyspace) = (v1::Command::default(), keyspace.ok_or_else(gone)?);
         let Shown { result, time, observed, receipt: first } =
-            single::read(kv, &command, Box::new(request.clone()), keyspace, self.give_up_at())
-                .await?;
+            single::read(kv, &command, Box::new(request.clone()), keyspace, until).await?;
 
         let (mut session, mut receipt) = (self.session(), self.receipt());
         if let Some(session) = &mut session {
@@ -92,6 +96,26 @@ impl Serving<'_> {
             receipt.server_us = started.elapsed().as_micros() as u64;
         }
         Ok(Answer { result, receipt, session, extent: None, moment: None })
+    }
+
+    /// Leaves time for the ordinary pages. They return the rows before a range that does not reply.
+    fn full_page_deadline(&self) -> Result<Instant, Error> {
+        // Without a cut, a moment could show the second of two writes without the first, and ordinary pages cannot.
+        if !cut::is_enabled(self.kv) {
+            return Err(Error::new(
+                Reason::LevelUnimplemented,
+                "a full page needs feature level 10",
+            ));
+        }
+        let (now, peers) = (Instant::now(), &self.kv.cluster.peers);
+        let share = self.give_up_at().saturating_duration_since(now) / 3;
+        if share < FULL_PAGE_TIME_MIN.duration(peers) {
+            return Err(Error::new(
+                Reason::DeadlineExceeded,
+                "the timeout is too short for a full page",
+            ));
+        }
+        Ok(now + share.min(FULL_PAGE_TIMEOUT.duration(peers)))
     }
 
     /// Starts on the following ranges while the first one waits for another region. Returns the full page, if it has

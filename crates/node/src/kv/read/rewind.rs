@@ -25,7 +25,7 @@ use latitude_types::{
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::full::source::{applied_up_to, behind, last_entry};
+use super::entries::{applied_up_to, behind, last_entry};
 use super::locks::{self, oldest_lock};
 use super::page::SHORT_ROWS_MAX;
 use super::{Observed, capped_to_wire, marks_of_page, read_scan, span_of_page};

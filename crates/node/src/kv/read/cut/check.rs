@@ -15,7 +15,7 @@ use latitude_types::{Error, KeySpan, NodeId, RangeId, Timestamp};
 
 use super::confirm::{Standing, leader_of, standing};
 use super::{is_in, regions_of};
-use crate::kv::read::full::source::behind;
+use crate::kv::read::entries::behind;
 use crate::kv::serve::Serving;
 use crate::replica::proposer::not_leader;
 

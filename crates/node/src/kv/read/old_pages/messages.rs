@@ -1,4 +1,4 @@
-//! The calls of a full page, and their encoding between nodes.
+//! The calls of a 0.6.0 node for a page, and their encoding.
 
 use std::sync::Arc;
 
@@ -7,6 +7,8 @@ use latitude_range::Change;
 use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Epoch, Key, KeySpan, RangeId, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::kv::read::{rest_of_span, size_of_rows};
 
 /// The body of a request. The body of its reply is a `Result`.
 #[derive(Serialize, Deserialize)]
@@ -86,17 +88,11 @@ impl Wanted {
         let resume = draft.page.resume.as_deref().filter(|_| draft.ends_at_bound)?;
         let left = |budget: usize, used: usize| budget.checked_sub(used).filter(|left| *left > 0);
         Some(Self {
-            span: crate::kv::read::rest_of_span(&self.span, resume, reverse)?,
+            span: rest_of_span(&self.span, resume, reverse)?,
             rows_max: left(self.rows_max, draft.page.rows.len())?,
-            bytes_max: left(self.bytes_max, size(&draft.page.rows))?,
+            bytes_max: left(self.bytes_max, size_of_rows(&draft.page.rows))?,
         })
     }
-}
-
-/// The bytes of the keys and values.
-pub(in crate::kv) fn size(rows: &[v1::Row]) -> usize {
-    let typed_len = |row: &v1::Row| row.typed.as_ref().map_or(0, prost::Message::encoded_len);
-    rows.iter().map(|row| row.key.len() + row.value.len() + typed_len(row)).sum()
 }
 
 pub(super) fn encode(body: &impl Serialize) -> Bytes {
@@ -140,9 +136,25 @@ mod with_times {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::parts::tests::change;
+pub(super) mod tests {
+    use latitude_range::{Cause, Content};
+    use latitude_types::{CommitTimestamp, NodeId, WriteTime};
+
     use super::*;
+
+    pub(crate) fn change(time: u64) -> Arc<Change> {
+        let commit_ts = CommitTimestamp { time: Timestamp(time), node: NodeId(1) };
+        Arc::new(Change {
+            key: Key::new(b"k").unwrap(),
+            commit_ts,
+            changed: commit_ts.time,
+            version: WriteTime::of_log_write(commit_ts, 0),
+            content: Content::Deleted,
+            expires: None,
+            cause: Cause::Written,
+            deps: Dependencies::default(),
+        })
+    }
 
     #[test]
     fn the_calls_and_their_results_keep_their_encoding() {

@@ -1,4 +1,7 @@
-//! Drafts and confirms the parts of a full page at a replica, on this node or another.
+//! Answers the calls with which a 0.6.0 node assembles a page of several ranges, during a rolling upgrade. That node
+//! *drafts* rows that may be stale, and then *confirms* them with the changes since. No later release sends these calls.
+
+mod messages;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +20,8 @@ use latitude_types::{
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use super::messages::{Barrier, Call, Confirm, Confirmed, Draft, Message, Wanted, encode};
+use self::messages::{Barrier, Call, Confirm, Confirmed, Draft, Message, Wanted, encode};
+use crate::kv::read::entries::{applied_up_to, behind, last_entry};
 use crate::kv::read::locks::{self, CHANGED_BYTES_MAX, SnapshotLocks, UNKNOWN_PAUSE};
 use crate::kv::read::page::ends_at_bound;
 use crate::kv::read::{Observed, capped_to_wire, in_scan_order, read_scan, span_of_page};
@@ -35,29 +39,21 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The replicas of a keyspace, as one scan uses them.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
-    pub(super) kv: &'a Kv,
-    pub(super) keyspace: KeyspaceId,
-    pub(super) request: &'a Request,
-    pub(super) scan: &'a Scan,
+struct Source<'a> {
+    kv: &'a Kv,
+    keyspace: KeyspaceId,
+    request: &'a Request,
+    scan: &'a Scan,
 }
 
 /// The error that makes a page start again at the same replicas.
-pub(super) fn outdated(cause: &str) -> Error {
+fn outdated(cause: &str) -> Error {
     Error::new(Reason::RangeMoved, cause)
 }
 
 impl<'a> Source<'a> {
-    /// Drafts consecutive ranges on a node. A failure after the first only ends the list.
-    pub(super) async fn draft_at(
-        self,
-        node: NodeId,
-        wanted: Wanted,
-        ranges_max: usize,
-    ) -> Result<Vec<Draft>, Error> {
-        if node != self.kv.cluster.node()? {
-            return self.send(node, Call::Draft { wanted, ranges_max }).await;
-        }
+    /// Drafts consecutive ranges. A failure after the first only ends the list.
+    async fn draft_all(self, wanted: Wanted, ranges_max: usize) -> Result<Vec<Draft>, Error> {
         let (mut drafts, mut rest) = (Vec::new(), Some(wanted));
         while let Some(wanted) = rest.filter(|_| drafts.len() < ranges_max) {
             let draft = match self.draft(wanted.clone()).await {
@@ -116,16 +112,9 @@ impl<'a> Source<'a> {
         handle.or_else(|| with_start(kv.streams.range_at(keyspace, start)?)).ok_or_else(gone)
     }
 
-    /// Returns the changes of a part from the node that has drafted it.
-    pub(super) fn confirm_at(
-        self,
-        node: NodeId,
-        confirm: Confirm,
-    ) -> BoxFuture<'a, Result<Confirmed, Error>> {
+    /// Returns the changes of a part that this node has drafted.
+    fn confirm(self, confirm: Confirm) -> BoxFuture<'a, Result<Confirmed, Error>> {
         Box::pin(async move {
-            if node != self.kv.cluster.node()? {
-                return self.send(node, Call::Confirm(confirm)).await;
-            }
             let handle = &self.replica(confirm.barrier.range)?;
             handle.group.feed().follow(false);
             let passed = self.pass_barrier(handle, &confirm);
@@ -274,7 +263,7 @@ pub(crate) fn on_message(kv: &Kv, body: Bytes) -> BoxFuture<'_, Bytes> {
 async fn serve_message(kv: &Kv, body: &[u8]) -> Result<Bytes, Error> {
     let malformed = || Error::new(Reason::Malformed, "a node has sent an invalid call for a page");
     let Message { command, call } = postcard::from_bytes(body).map_err(|_| malformed())?;
-    let (own, keyspace) = (kv.cluster.node()?, KeyspaceId(command.keyspace_id));
+    let keyspace = KeyspaceId(command.keyspace_id);
     let cluster = kv.cluster.id().ok_or_else(|| kv.cluster.not_joined())?;
     let directory = kv.cluster.catalog.current();
     let record = directory.keyspaces().find(|record| record.id == keyspace).ok_or_else(gone)?;
@@ -283,10 +272,8 @@ async fn serve_message(kv: &Kv, body: &[u8]) -> Result<Bytes, Error> {
     let Operation::Scan(scan) = &request.operation else { return Err(malformed()) };
     let source = Source { kv, keyspace, request, scan };
     let reply = match call {
-        Call::Draft { wanted, ranges_max } => {
-            encode(&source.draft_at(own, wanted, ranges_max).await)
-        }
-        Call::Confirm(confirm) => encode(&source.confirm_at(own, confirm).await),
+        Call::Draft { wanted, ranges_max } => encode(&source.draft_all(wanted, ranges_max).await),
+        Call::Confirm(confirm) => encode(&source.confirm(confirm).await),
         Call::Barrier(barrier) => {
             let handle = &source.replica(barrier.range)?;
             let passed = source.briefly(handle, source.pass_as_leader(handle, &barrier), behind);
@@ -349,36 +336,13 @@ fn extend(read: &mut Buffered, buffer: &ChangeBuffer, span: &KeySpan) -> Result<
     Ok(())
 }
 
-/// The time of the replica's last entry. The applied position alone may lack a fold that the origins show.
-pub(in crate::kv::read) fn last_entry(handle: &Replica) -> Timestamp {
-    let published = handle.group.summary().map(|summary| summary.meta.last_commit_ts);
-    handle.group.applied_position().1.max(published.unwrap_or_default()).time
-}
-
-pub(in crate::kv::read) async fn applied_up_to(
-    handle: &Replica,
-    entry: Timestamp,
-) -> Result<(), Error> {
-    loop {
-        let (position, commit_ts) = handle.group.applied_position();
-        if commit_ts.time >= entry {
-            return Ok(());
-        }
-        handle.group.applied(position.index + 1).await.map_err(|_| gone())?;
-    }
-}
-
 fn at(time: Timestamp) -> CommitTimestamp {
     CommitTimestamp { time, ..CommitTimestamp::ZERO }
 }
 
-pub(in crate::kv::read) fn behind() -> Error {
-    Error::new(Reason::ReplicaBehind, "a replica did not catch up with its range in time")
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::parts::tests::change;
+    use super::messages::tests::change;
     use super::*;
 
     /// The number of changes after a mark, in a buffer that begins at 10.
