@@ -42,12 +42,13 @@ impl Serving<'_> {
         let mut first_read = None;
         loop {
             let shortfall = {
-                let read = match self.answer_by_closed_time(false).await? {
-                    Err(shortfall) if self.may_skip_own_writes(&shortfall, give_up) => {
-                        self.answer_by_closed_time(true).await?
-                    }
-                    read => read,
-                };
+                let mut read = self.answer_by_closed_time(false).await?;
+                if read
+                    .as_ref()
+                    .is_err_and(|shortfall| self.may_skip_own_writes(shortfall, give_up))
+                {
+                    read = self.answer_by_closed_time(true).await?;
+                }
                 match read {
                     Ok(answer) if !answer.may_be_locked() => return Ok(answer),
                     Ok(answer) => {
