@@ -370,8 +370,8 @@ pub(crate) const ALL: &[Patch] = &[
     Patch {
         name: "h6-stamped-entry-ignored",
         file: "crates/node/src/replica/handle.rs",
-        right: "self.proposer.is_idle()",
-        wrong: "(self.proposer.is_idle() || true)",
+        right: "|| self.proposer.is_idle()",
+        wrong: "|| (self.proposer.is_idle() || true)",
         program: SIM,
         test: "h6_a_strict_read_waits_for_an_entry_that_is_not_in_the_log_yet",
     },

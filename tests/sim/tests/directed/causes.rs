@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::wire::command::Operation;
 use latitude_client::{Level, wire};
+use latitude_consistency::Token;
 use latitude_range::Position;
 use latitude_sim::Cluster;
 use tokio::time::sleep;
@@ -73,8 +74,12 @@ async fn write_pair(
     (leader, effect): (u32, Operation),
 ) -> Result<()> {
     script.send(origin, Level::Causal, cause).await?;
-    // The writer's own session would have the cause folded first.
-    let token = script.send(origin, Level::Causal, scan()).await?.token;
+    // A session that has made or read the cause would have it folded first. This one has only read another effect.
+    let reader = Token::decode(&script.send(origin, Level::Causal, scan()).await?.token)?;
+    let mut token = Token::new(reader.cluster);
+    token.observe_deps(reader.deps());
+    token.observe_clock(reader.clock());
+    let token = token.encode().into();
     script.host.send(leader, wire::Command { token, ..command(Level::Strict, effect) }).await?;
     Ok(())
 }
