@@ -96,6 +96,21 @@ pub(super) async fn a_span_fits_or_fails(fixture: &Fixture, rows: &Keyspace) -> 
         let (_, err) = cli.exits(0, &format!("scan --prefix {flags} -k rows")).await?;
         ensure!(err.contains("more keys may follow") == stops_early, "{flags}: {err}");
     }
+    for (flags, is_snapshot) in [
+        ("--all", true),
+        ("--all --reverse --level sequential", true),
+        ("--all --where >0", true),
+        ("--all --level causal", false),
+        ("--limit 10001", false),
+    ] {
+        let (out, err) =
+            cli.exits(0, &format!("scan --prefix large/ {flags} --receipt -k rows")).await?;
+        let (yes, no) = (err.contains("snapshot        yes"), err.contains("snapshot        no"));
+        ensure!(
+            out.lines().count() == 10_001 && (yes, no) == (is_snapshot, !is_snapshot),
+            "{flags}: {err}"
+        );
+    }
     for command in ["scan --all", "export"] {
         let (out, err) =
             cli.exits(2, &format!("{command} --prefix large/ --snapshot -k rows")).await?;

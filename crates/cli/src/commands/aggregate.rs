@@ -49,7 +49,7 @@ pub struct CountArgs {
     /// Leave out ranges that are unavailable: print the rest, name their keys, and exit with 1
     #[arg(long)]
     partial: bool,
-    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    /// Read one page at one moment, or fail beyond 10000 rows or 8 MiB. At strict and sequential, `scan --all`, `count`, `aggregate` and `export` show one moment without it
     #[arg(long, conflicts_with = "partial")]
     snapshot: bool,
     #[command(flatten)]

@@ -1,16 +1,13 @@
 //! `latitude export`: writes the rows of a span to a file, in key order.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use latitude_client::{Entry, EntryValue, Keyspace, Reason, ReceiptDetail, Scan};
 use serde_json::json;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::import::format_unknown;
-use super::scan::{PAGE_BYTES, PAGE_ROWS};
+use super::scan::{PAGE_BYTES, PAGE_ROWS, keep_moment};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -51,8 +48,6 @@ const NOT_CLOSED: &str = "not closed: this causal export may have a write withou
 
 /// The most times that an export to a file begins, if nodes lose its moment.
 const RUNS_MAX: u32 = 3;
-/// How often an export renews its moment while its output is blocked.
-const RENEW_EVERY: Duration = Duration::from_secs(15);
 
 /// The arguments of `latitude export`.
 #[derive(Args, Debug)]
@@ -81,7 +76,7 @@ pub struct ExportArgs {
     /// Omit the expiries
     #[arg(long)]
     no_expiry: bool,
-    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    /// Read one page at one moment, or fail beyond 10000 rows or 8 MiB. At strict and sequential, `scan --all`, `count`, `aggregate` and `export` show one moment without it
     #[arg(long)]
     snapshot: bool,
     #[command(flatten)]
@@ -182,7 +177,7 @@ impl Export<'_> {
                 page => page?.value,
             };
             self.is_snapshot = page.snapshot && continues_moment;
-            let _renewal = self.keep_moment(page.next.as_ref());
+            let _renewal = keep_moment(&self.keyspace, page.next.as_ref());
             self.not_closed |= page.not_closed;
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=
@@ -220,22 +215,6 @@ impl Export<'_> {
         }
         sink.finish()?;
         Ok(Some((rows, bytes)))
-    }
-
-    /// Renews the moment until the result is dropped. A slow reader of the output can block this thread for any time.
-    fn keep_moment(&self, next: Option<&Scan>) -> JoinSet<()> {
-        let mut renewal = JoinSet::new();
-        if let Some(next) = next.filter(|next| next.has_moment()).cloned() {
-            let keyspace = self.keyspace.clone();
-            renewal.spawn(async move {
-                loop {
-                    sleep(RENEW_EVERY).await;
-                    // The next page reports a lasting failure.
-                    drop(keyspace.keep_moment(&next).await);
-                }
-            });
-        }
-        renewal
     }
 }
 

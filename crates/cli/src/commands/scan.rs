@@ -1,8 +1,12 @@
 //! `latitude scan`: reads keys in order.
 
+use std::time::Duration;
+
 use clap::Args;
-use latitude_client::{Aggregate, Answer, Entry, Scan};
+use latitude_client::{Aggregate, Answer, Entry, Keyspace, Scan};
 use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -45,10 +49,10 @@ pub struct ScanArgs {
     /// The maximum number of keys to read
     #[arg(long, short = 'n', value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Read all keys, without a limit
+    /// Read all keys, without a limit. At strict and sequential, they are those of one moment
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// Read the rows as they were at one moment; fails beyond 10000 rows or 8 MiB
+    /// Read one page at one moment, or fail beyond 10000 rows or 8 MiB. At strict and sequential, `scan --all`, `count`, `aggregate` and `export` show one moment without it
     #[arg(long)]
     snapshot: bool,
     /// Read in descending order
@@ -72,6 +76,8 @@ pub struct ScanArgs {
 pub(super) const PAGE_ROWS: u64 = 10_000;
 /// The bytes per page, so that a page fits in memory with rows of any size.
 pub(super) const PAGE_BYTES: usize = 8 << 20;
+/// How often a scan renews its moment while its output is blocked.
+const RENEW_EVERY: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(
     args: ScanArgs,
@@ -88,15 +94,18 @@ pub(super) async fn run(
     let mut is_first = true;
     let mut report = Aggregate::default();
     while let Some(scan) = next.take_if(|_| left > 0) {
+        let has_moment = scan.has_moment();
         let answer = keyspace
             .scan_entries(scan.limit(left.min(page_rows) as usize).page_bytes(PAGE_BYTES))
             .await?;
         let saved = session.save();
+        let _renewal = keep_moment(&keyspace, answer.value.next.as_ref());
         for entry in &answer.value.entries {
             print_entry(entry, &args, output)?;
         }
         left = left.saturating_sub(answer.value.entries.len() as u64);
-        let is_whole = std::mem::take(&mut is_first) && (left == 0 || answer.value.next.is_none());
+        let has_rest = left == 0 || answer.value.next.as_ref().is_none_or(Scan::has_moment);
+        let is_whole = (std::mem::take(&mut is_first) || has_moment) && has_rest;
         print_page_receipt(&answer, is_whole && answer.value.snapshot, args.data.receipt, output)?;
         saved?;
         let mut page = Aggregate::default();
@@ -112,6 +121,22 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
+/// Renews the moment until the result is dropped. A slow reader of the output can block this thread for any time.
+pub(super) fn keep_moment(keyspace: &Keyspace, next: Option<&Scan>) -> JoinSet<()> {
+    let mut renewal = JoinSet::new();
+    if let Some(next) = next.filter(|next| next.has_moment()).cloned() {
+        let keyspace = keyspace.clone();
+        renewal.spawn(async move {
+            loop {
+                sleep(RENEW_EVERY).await;
+                // The next page reports a lasting failure.
+                drop(keyspace.keep_moment(&next).await);
+            }
+        });
+    }
+    renewal
+}
+
 /// Builds the scan from the arguments.
 fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
@@ -124,6 +149,8 @@ fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     }
     if args.snapshot {
         scan = scan.snapshot();
+    } else if args.all {
+        scan = scan.at_one_moment();
     }
     if args.keys_only {
         scan = scan.keys_only();

@@ -195,7 +195,7 @@ fn check_snapshot(scan: &Scan, page: &v1::ScanResult) -> Result<(), Error> {
     }
     let message = format!(
         "a snapshot reads at most {} rows and {} bytes, and this span has more, or too many deleted keys: \
-         scan a smaller span, scan without a snapshot, or save a backup",
+         read a smaller span. A count, an aggregate or an export shows one moment without this option",
         scan.rows_max, scan.bytes_max
     );
     Err(Error::new(Reason::BatchTooLarge, message))
