@@ -62,6 +62,24 @@ async fn an_export_a_backup_and_a_deletion_have_one_line_each() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_few_rows_have_a_line_if_they_are_a_whole_keyspace_or_large() -> Result<()> {
+    let it = Secured::start_in("bulk-few", &["eu"], &FLAGS).await?;
+    let keys = keyspace(it.at(0, Some("root"))?);
+    for key in ["a", "x"] {
+        keys.put(key, VALUE).await?;
+    }
+    it.root("admin range split m", "")?;
+    let mut log = Lines { of: &it, seen: 0 };
+    it.root("scan --level eventual", "")?;
+    log.expect(json!(["root", "scan", "", null, 2, 0, "OK"])).await?;
+    keys.put("y", vec![b'v'; 512 << 10]).await?;
+    it.root("scan --prefix y", "")?;
+    log.expect(json!(["root", "scan", "y", "z", 1, 0, "OK"])).await?;
+    it.fixture.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_nodes_together_count_each_key_once() -> Result<()> {
     let it = Secured::start("bulk-nodes", &FLAGS).await?;
     it.root("admin keyspace create spread --split-at k2 --split-at k4", "")?;

@@ -16,6 +16,8 @@ use crate::kv::watch::frame::Frame;
 
 /// The default size of a page. A scan is a job if it asks for more rows, or gets as many.
 const PAGE_ROWS: u32 = 1000;
+/// A scan is also a job if the values of a page have this many bytes.
+const PAGE_BYTES: usize = 512 << 10;
 /// A watch is a job if it catches up with this many events. Afterwards, its events are counted in groups of this size.
 const WATCH_EVENTS: u64 = 100;
 
@@ -109,9 +111,13 @@ impl Ended<'_> {
             return self.count(&Served { part: Part::OfDeletion { has_more }, read, ..served });
         }
         let asks_for_bulk = scan.limit > PAGE_ROWS || scan.snapshot && scan.limit == 0;
-        let has_everything = read > 0 && resume.is_none() && span == KeySpan::all();
-        let is_bulk =
-            !is_aggregate && (asks_for_bulk || has_everything || read >= u64::from(PAGE_ROWS));
+        // The first page of a whole keyspace may end at a range's bound, or at its limit of bytes.
+        let is_below_limit = resume.is_none() || scan.limit == 0 || read < u64::from(scan.limit);
+        let may_have_everything = read > 0 && span.start().is_empty() && is_below_limit;
+        let bytes =
+            page.iter().flat_map(|page| &page.rows).map(|row| row.value.len()).sum::<usize>();
+        let is_large = read >= u64::from(PAGE_ROWS) || bytes >= PAGE_BYTES;
+        let is_bulk = !is_aggregate && (asks_for_bulk || may_have_everything || is_large);
         let is_probe = scan.keys_only && scan.limit == 1;
         let part = if is_probe { Part::Probe } else { Part::Page { resume, is_bulk } };
         self.count(&Served { part, read, ..self.served(Operation::Scan, Keys::Span(&span)) });

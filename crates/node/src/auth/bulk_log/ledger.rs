@@ -108,7 +108,7 @@ pub(crate) struct Line {
     /// The time from the end of the first request to the end of the last.
     pub(crate) took: Duration,
     error: Option<Reason>,
-    /// Whether this node has not sent the last rows.
+    /// Whether this node has not sent the last rows, or not deleted all that it has listed.
     is_partial: bool,
     began: Instant,
 }
@@ -167,6 +167,8 @@ struct Job {
     /// The start of the next request of a scan that has reached the end of a range, or has failed. A client repeats a
     /// denied scan with narrower bounds.
     next_start: Option<Vec<u8>>,
+    /// Whether this node has served the last scan of a deletion.
+    has_listed_all: bool,
 }
 
 impl Job {
@@ -184,8 +186,11 @@ impl Job {
                 let has_failed = self.line.error.is_some_and(|reason| !is_temporary(reason));
                 // A client of the HTTP API may connect again for each page.
                 let is_same_host = host(&self.line.from) == host(from);
+                // Other nodes may have served the pages in between. A scan leaves its known span only at the end of a range.
+                let known = &self.line.span;
+                let may_follow = self.next_start.is_some() || known.intersection(span).is_some();
                 is_same_host && self.resume.as_deref().is_some_and(resumes)
-                    || is_same_connection && (follows || is_bulk && !has_failed)
+                    || is_same_connection && (follows || is_bulk && may_follow && !has_failed)
             }
         }
     }
@@ -211,8 +216,10 @@ impl Job {
                 (self.line.error, self.line.is_partial) = (None, resume.is_some());
                 resume.is_none() && span.end().is_none()
             }
-            (Part::OfDeletion { has_more: Some(has_more) }, _) => {
-                self.line.is_partial = has_more;
+            (Part::OfDeletion { has_more }, _) => {
+                // The last page is listed before its keys are deleted.
+                self.has_listed_all = has_more.map_or(self.has_listed_all, |has_more| !has_more);
+                self.line.is_partial = !self.has_listed_all || self.line.deleted < self.line.read;
                 false
             }
             _ => false,
@@ -269,6 +276,7 @@ impl Account {
                 connection: Arc::downgrade(from),
                 resume: None,
                 next_start: None,
+                has_listed_all: false,
             });
         }
         if let Some(at) = job {

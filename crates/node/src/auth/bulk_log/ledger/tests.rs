@@ -108,3 +108,35 @@ fn a_shortened_span_keeps_its_keys() {
         assert!(span.start().len().max(span.end().map_or(0, <[u8]>::len)) <= BOUND_LEN_MAX);
     }
 }
+
+#[test]
+fn a_deletion_is_partial_until_it_has_deleted_all_that_it_has_listed() {
+    let (prefix, now) = (KeySpan::prefix(b"d/"), Instant::now());
+    for (has_more, deleted, expected) in [
+        (Some(false), 250, "OK"),
+        (Some(false), 164, "PARTIAL"),
+        (Some(true), 250, "PARTIAL"),
+        (None, 250, "PARTIAL"),
+    ] {
+        let (mut ledger, from) = (Ledger::default(), "host:1".into());
+        let request = |has_more, read| {
+            served(Operation::Delete, Keys::Span(&prefix), Part::OfDeletion { has_more }, read)
+        };
+        ledger.count("ada", &from, &request(has_more, has_more.map_or(0, |_| 250)), now);
+        ledger.count("ada", &from, &Served { deleted, ..request(None, 0) }, now);
+        let [line] = &ledger.take_due(now + IDLE)[..] else { panic!("not one line") };
+        assert_eq!(line.outcome(), expected, "{line:?}");
+    }
+}
+
+#[test]
+fn a_scan_does_not_continue_an_abandoned_one_of_other_keys() {
+    let (mut ledger, now, from) = (Ledger::default(), Instant::now(), "host:1".into());
+    for (span, resume) in [(span("a", "c"), Some(&b"b"[..])), (span("x", "z"), None)] {
+        let part = Part::Page { resume, is_bulk: true };
+        ledger.count("ada", &from, &served(Operation::Scan, Keys::Span(&span), part, 1000), now);
+    }
+    let lines = ledger.take_all(now);
+    let found: Vec<_> = lines.iter().map(|line| (line.span.clone(), line.outcome())).collect();
+    assert_eq!(found, [(span("a", "c"), "PARTIAL"), (span("x", "z"), "OK")]);
+}
