@@ -129,6 +129,24 @@ fn a_full_keyspace_accepts_writes_again_after_deletes() {
 }
 
 #[test]
+fn a_move_that_fits_reports_the_failure_of_the_range_that_pays_for_it() {
+    play(layout(12, 5), limited(), async |script| {
+        script.place("a", [1, 2, 3]).await?;
+        script.place("x", [3, 4, 5]).await?;
+        script.lead("x", 3).await?;
+        fill(script).await?;
+        ensure_size(script, 1200).await?;
+        // The coordinator does not know yet that the range of x has no quorum.
+        script.on(|cluster| (cluster.isolate(4), cluster.isolate(5))).await;
+        let writes = vec![write(Write::Put(put_of("d", 199))), delete("x")];
+        let reply = script.host.send(1, commit(writes)).await;
+        let reason = reply.as_ref().err().map(|error| error.reason);
+        ensure!(reason.is_some_and(|reason| reason != Reason::ValueTooLarge), "{reply:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn an_isolated_node_uses_the_last_known_size_and_its_writes_are_folded() {
     play(layout(3, 3), limited(), async |script| {
         ensure_size(script, 0).await?;

@@ -27,26 +27,25 @@ use crate::kv::commit::request::Commit;
 const GRANTS_MAX: usize = 3;
 
 impl Round<'_> {
-    /// Sends the Prepares. Returns when the votes decide the outcome, or a part has failed.
+    /// Sends the Prepares. Returns when the votes decide the outcome, or a part has failed, with the error for the client.
+    ///
+    /// A rejection by a full keyspace is provisional until a measurement has confirmed it: another part may pay.
     pub(in crate::kv::commit) async fn prepare(
         &mut self,
         commit: &Commit,
         attempt: &Attempt,
         until: Instant,
-    ) {
+    ) -> Option<Error> {
         let phase = Phase::Prepare(commit, attempt);
         self.run(phase, until, |round| round.ends_prepares()).await;
         for _ in 0..GRANTS_MAX {
             if self.ends_prepares() || self.refused().next().is_none() {
-                return;
+                break;
             }
             let growths = match self.measure(commit, attempt, until).await {
                 Ok(growths) => growths,
-                Err(error) => {
-                    // The transaction may well fit, so this is the error for the client.
-                    let failed = self.replies.values_mut().flatten().filter(|reply| reply.is_err());
-                    return failed.for_each(|reply| *reply = Err(error.clone()));
-                }
+                // The transaction may well fit, so this is the error for the client.
+                Err(error) => return Some(error),
             };
             let fits = self.grant(&growths);
             // Even without bytes, a part can report a condition that fails.
@@ -54,9 +53,11 @@ impl Round<'_> {
                 self.run(phase, until, |round| round.ends_prepares()).await;
             }
             if !fits {
-                return;
+                return self.error();
             }
         }
+        let mut errors = self.replies.values().filter_map(|reply| reply.as_ref()?.as_ref().err());
+        errors.find(|error| error.reason != Reason::ValueTooLarge).cloned()
     }
 
     /// Whether no further vote is needed, or one will not come.
