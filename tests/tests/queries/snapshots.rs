@@ -111,6 +111,14 @@ pub(super) async fn a_span_fits_or_fails(fixture: &Fixture, rows: &Keyspace) -> 
             "{flags}: {err}"
         );
     }
+    // A node keeps 64 moments, so a command must release its own if its reader has gone.
+    for command in ["scan --all", "export"].repeat(33) {
+        let (reader, writer) = std::io::pipe()?;
+        drop(reader);
+        let mut command =
+            cli.command(&format!("{command} --prefix large/ --timeout 5s -k rows"))?;
+        ensure!(command.stdout(writer).status().await?.success(), "{command:?}");
+    }
     for command in ["scan --all", "export"] {
         let (out, err) =
             cli.exits(2, &format!("{command} --prefix large/ --snapshot -k rows")).await?;

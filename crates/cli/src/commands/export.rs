@@ -7,7 +7,8 @@ use latitude_client::{Entry, EntryValue, Keyspace, Reason, ReceiptDetail, Scan};
 use serde_json::json;
 
 use super::import::format_unknown;
-use super::scan::{PAGE_BYTES, PAGE_ROWS, keep_moment};
+use super::scan::moment::HeldMoment;
+use super::scan::{PAGE_BYTES, PAGE_ROWS};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -119,10 +120,13 @@ pub(super) async fn run(
         is_snapshot: false,
         not_closed: false,
         runs: 1,
+        moment: HeldMoment::default(),
         args: &args,
     };
     let (rows, bytes) = loop {
-        if let Some(counts) = export.write(output).await? {
+        let written = export.write(output).await;
+        export.moment.release(&export.keyspace).await;
+        if let Some(counts) = written? {
             break counts;
         }
     };
@@ -153,6 +157,7 @@ struct Export<'a> {
     /// Whether any page may lack the dependencies of a row.
     not_closed: bool,
     runs: u32,
+    moment: HeldMoment,
     args: &'a ExportArgs,
 }
 
@@ -177,7 +182,7 @@ impl Export<'_> {
                 page => page?.value,
             };
             self.is_snapshot = page.snapshot && continues_moment;
-            let _renewal = keep_moment(&self.keyspace, page.next.as_ref());
+            self.moment = HeldMoment::of(&self.keyspace, page.next.as_ref());
             self.not_closed |= page.not_closed;
             let keeps_expiry = !self.args.no_expiry;
             self.has_expiry |=

@@ -1,13 +1,12 @@
 //! `latitude scan`: reads keys in order.
 
-use std::time::Duration;
+pub(super) mod moment;
 
 use clap::Args;
 use latitude_client::{Aggregate, Answer, Entry, Keyspace, Scan};
 use serde_json::json;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
+use self::moment::HeldMoment;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -76,8 +75,6 @@ pub struct ScanArgs {
 pub(super) const PAGE_ROWS: u64 = 10_000;
 /// The bytes per page, so that a page fits in memory with rows of any size.
 pub(super) const PAGE_BYTES: usize = 8 << 20;
-/// How often a scan renews its moment while its output is blocked.
-const RENEW_EVERY: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(
     args: ScanArgs,
@@ -87,7 +84,20 @@ pub(super) async fn run(
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
-    let mut next = Some(span(&args)?.timeout_per_request());
+    let mut moment = HeldMoment::default();
+    let printed = Box::pin(print_pages(&args, &keyspace, &mut session, &mut moment, output)).await;
+    moment.release(&keyspace).await;
+    printed
+}
+
+async fn print_pages(
+    args: &ScanArgs,
+    keyspace: &Keyspace,
+    session: &mut CommandSession,
+    moment: &mut HeldMoment,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let mut next = Some(span(args)?.timeout_per_request());
     // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
     let page_rows = if args.snapshot { u32::MAX.into() } else { PAGE_ROWS };
@@ -99,9 +109,9 @@ pub(super) async fn run(
             .scan_entries(scan.limit(left.min(page_rows) as usize).page_bytes(PAGE_BYTES))
             .await?;
         let saved = session.save();
-        let _renewal = keep_moment(&keyspace, answer.value.next.as_ref());
+        *moment = HeldMoment::of(keyspace, answer.value.next.as_ref());
         for entry in &answer.value.entries {
-            print_entry(entry, &args, output)?;
+            print_entry(entry, args, output)?;
         }
         left = left.saturating_sub(answer.value.entries.len() as u64);
         let has_rest = left == 0 || answer.value.next.as_ref().is_none_or(Scan::has_moment);
@@ -119,22 +129,6 @@ pub(super) async fn run(
         output.note("more keys may follow: raise --limit, or use --all")?;
     }
     Ok(Exit::Success)
-}
-
-/// Renews the moment until the result is dropped. A slow reader of the output can block this thread for any time.
-pub(super) fn keep_moment(keyspace: &Keyspace, next: Option<&Scan>) -> JoinSet<()> {
-    let mut renewal = JoinSet::new();
-    if let Some(next) = next.filter(|next| next.has_moment()).cloned() {
-        let keyspace = keyspace.clone();
-        renewal.spawn(async move {
-            loop {
-                sleep(RENEW_EVERY).await;
-                // The next page reports a lasting failure.
-                drop(keyspace.keep_moment(&next).await);
-            }
-        });
-    }
-    renewal
 }
 
 /// Builds the scan from the arguments.

@@ -85,6 +85,11 @@ impl Keyspace {
         if next.has_moment() { next.touch_pin(self, true).await } else { Ok(()) }
     }
 
+    /// Frees the [moment](Scan::at_one_moment) of a scan that stops early. `next` is the scan for its next page.
+    pub async fn release_moment(&self, next: &Scan) -> Result<()> {
+        if next.has_moment() { next.touch_pin(self, false).await } else { Ok(()) }
+    }
+
     /// Reads up to 128 keys of any ranges, and returns one result for each key, in the same order.
     ///
     /// At strict and sequential, the results are those of one moment: they have all writes of a transaction

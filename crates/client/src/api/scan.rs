@@ -138,8 +138,8 @@ impl Scan {
     /// At strict and sequential, reads all pages as they were at one moment, however large the span is.
     ///
     /// Nodes keep that moment for 60 s after each page, or after [`Keyspace::keep_moment`]. If they have lost it, a page
-    /// fails with [`Reason::PinLost`], and the scan must begin again. Read to the end, because a node keeps only 64
-    /// moments.
+    /// fails with [`Reason::PinLost`], and the scan must begin again. Read to the end or call
+    /// [`Keyspace::release_moment`], because a node keeps only 64 moments.
     #[must_use]
     pub fn at_one_moment(self) -> Self {
         Self { pin: Some(Bytes::new()), ..self }

@@ -10,7 +10,7 @@ pub(super) mod locks;
 pub(crate) mod old_pages;
 pub(super) mod page;
 pub(super) mod past;
-pub(super) mod pins;
+pub(crate) mod pins;
 mod rewind;
 mod sequential;
 mod staleness;

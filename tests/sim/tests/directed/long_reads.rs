@@ -252,8 +252,10 @@ fn a_disk_that_becomes_full_drops_its_pins_but_allows_new_ones() {
 }
 
 #[test]
-fn a_node_drops_its_pins_before_it_deletes_the_files_of_a_replica() {
-    play(layout(9, 3), split_at(&["m"]), async |script| {
+fn a_pin_outlasts_deleted_replicas_unless_the_disk_needs_their_space() {
+    let mut layout = layout(9, 3);
+    layout.limits.free_space_floor = 1 << 20;
+    play(layout, split_at(&["m"]), async |script| {
         open_accounts(script).await?;
         let admin = script.host.client.admin();
         // Each range of such a keyspace is a replica on each node.
@@ -272,9 +274,12 @@ fn a_node_drops_its_pins_before_it_deletes_the_files_of_a_replica() {
             sleep(10 * SECOND).await;
             anyhow::Ok(export)
         };
-        assert_eq!(export_beside_drop("small", 16, 7).await?.finish().await?, ORIGINAL);
+        assert_eq!(export_beside_drop("many", 70, 9).await?.finish().await?, ORIGINAL);
+        for node in 1..=3 {
+            script.on(move |cluster| cluster.set_free_space(node, 10 << 20)).await;
+        }
+        assert_eq!(export_beside_drop("small", 1, 7).await?.finish().await?, ORIGINAL);
         ensure!(export_beside_drop("large", 1, 9).await?.is_lost().await);
-        ensure!(export_beside_drop("many", 17, 0).await?.is_lost().await);
         Ok(())
     });
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::{History, RangeMeta};
-use latitude_storage::{Engine, View};
+use latitude_storage::key::Span;
+use latitude_storage::{Column, Engine, View};
 use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -20,10 +21,8 @@ const LIFETIME: Duration = Duration::from_secs(60);
 const RENEW_AFTER: Duration = Duration::from_secs(10);
 /// A released pin stays this long for a retry of its last page, unless a new pin needs its place.
 const RELEASED_LIFETIME: Duration = Duration::from_secs(10);
-/// A replica that is smaller than this on the disk has no table files of its own.
-const SMALL_BYTES: u64 = 1 << 20;
-/// A pin outlasts the deletion of this many small replicas. The compaction of each waits for it.
-const SMALL_DELETIONS_MAX: u32 = 16;
+/// A pin keeps deleted replicas on the disk only while the free space is this many times their size.
+const FREE_SPACE_FACTOR: u64 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,8 +63,8 @@ struct Entry {
     pinned: Option<Arc<Pinned>>,
     renewed: Instant,
     is_released: bool,
-    /// The replicas that this node has deleted since the pin began.
-    deletions: u32,
+    /// The size of the replicas that this node has deleted since the pin began.
+    deleted_bytes: u64,
 }
 
 /// The pins of this node, by id.
@@ -88,7 +87,7 @@ impl Pins {
             entries.remove(&oldest);
         }
         let entry =
-            Entry { pinned: None, renewed: Instant::now(), is_released: false, deletions: 0 };
+            Entry { pinned: None, renewed: Instant::now(), is_released: false, deleted_bytes: 0 };
         if entries.insert(id, entry).is_none() {
             kv.host.tasks.spawn("pin", drop_when_due(kv.clone(), id));
         }
@@ -128,11 +127,31 @@ impl Pins {
         self.0.lock().clear();
     }
 
-    /// Drops the pins before the files of a deleted replica go. `bytes` was the size of its rows.
-    pub(crate) fn drop_for_deletion(&self, bytes: u64) {
-        self.0.lock().retain(|_, entry| {
-            entry.deletions += 1;
-            bytes < SMALL_BYTES && entry.deletions <= SMALL_DELETIONS_MAX
+    /// Frees the space of a deleted replica, whose rows had `bytes`. Pins delay that while the disk has room.
+    ///
+    /// Nothing may write to the spans during the call.
+    pub(crate) fn reclaim(kv: &Kv, spans: Vec<(Column, Span)>, bytes: u64) {
+        let free = kv.host.engine.free_space().ok().filter(|_| !kv.host.is_disk_full());
+        let mut entries = kv.pins.0.lock();
+        entries.retain(|_, entry| {
+            entry.deleted_bytes += bytes;
+            !entry.is_released && entry.deleted_bytes * FREE_SPACE_FACTOR < free.unwrap_or(0)
+        });
+        let older: Vec<u64> = entries.keys().copied().collect();
+        drop(entries);
+        if older.is_empty() {
+            return spans
+                .into_iter()
+                .for_each(|(column, span)| kv.host.engine.reclaim(column, span));
+        }
+        // The store would wait for the pins with a thread for each span.
+        let later = kv.clone();
+        kv.host.tasks.spawn("reclaim", async move {
+            while older.iter().any(|id| later.pins.0.lock().contains_key(id)) {
+                sleep(CHECK_INTERVAL).await;
+            }
+            // Another replica may have the keys by now, so no whole file can be deleted.
+            spans.into_iter().for_each(|(column, span)| later.host.engine.compact(column, span));
         });
     }
 }
