@@ -110,8 +110,10 @@ fn plan(kv: &Kv, reach: &Reach, last: &Cut) -> (Take, Vec<Question>) {
     let keyspaces = kv.cuts.keyspaces(&directory, reach.keyspace, last);
     let is_reachable = |node: &NodeId| kv.cluster.is_reachable(*node);
     let missing = last.missing().iter().map(|(_, node)| *node).filter(is_reachable);
-    let required: BTreeSet<_> =
-        reach.needed.iter().filter_map(|range| leader_of(kv, range)).chain(missing).collect();
+    // The next run reads the ranges of the last one again. If their leaders were optional, a slow one would cost another.
+    let earlier = || last.confirmed().iter().filter_map(|range| directory.range(*range));
+    let leaders = reach.needed.iter().chain(earlier()).filter_map(|range| leader_of(kv, range));
+    let required: BTreeSet<_> = leaders.chain(missing).collect();
     let mut members = required.clone();
     // Other leaders matter only for a key that is locked at the cut. That is rarely worth messages at the first attempt.
     if !(reach.is_complete && required.len() == 1 && last.keyspaces().is_empty()) {
@@ -124,8 +126,7 @@ fn plan(kv: &Kv, reach: &Reach, last: &Cut) -> (Take, Vec<Question>) {
     }
 
     // Within a region, each range confirms the cut when it is read. Between regions they share one round trip.
-    let earlier = last.confirmed().iter().filter_map(|range| directory.range(*range));
-    let ranges = reach.needed.iter().chain(&reach.likely).chain(earlier);
+    let ranges = reach.needed.iter().chain(&reach.likely).chain(earlier());
     let ranges = ranges.filter(|range| crosses_regions(kv, range)).take(AHEAD_MAX);
     let ranges: BTreeMap<_, _> = ranges.map(|range| (range.id, range)).collect();
     let question = |range| Some(confirm::question(kv, range, leader_of(kv, range)?));

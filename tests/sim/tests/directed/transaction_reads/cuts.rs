@@ -223,6 +223,33 @@ fn the_time_of_a_backup_divides_the_writes_in_their_real_order() {
     });
 }
 
+/// A cut waits only for the leaders that a read requires, and all replies are later than usual here.
+#[test]
+fn a_function_runs_once_for_each_late_leader_at_most() {
+    play(layout(12, 6), split_at(&["m"]), async |script| {
+        arrange(script, LOW, HIGH).await?;
+        script.split("p").await?;
+        script.lead("n", HIGH[1]).await?;
+        script.lead("x", HIGH[2]).await?;
+        sleep(2 * SECOND).await;
+        let client = script.host.client_behind(1);
+        let keys = &client.keyspace(latitude_sim::workload::KEYSPACE).with_level(Level::Strict);
+        keys.get("a").await?;
+        script.on(|cluster| delay_all(cluster, &HIGH, &LOW, SECOND / 20)).await;
+        let runs = &Cell::new(0);
+        let read = keys.read(|view| async move {
+            runs.set(runs.get() + 1);
+            for key in ["a", "n", "x"] {
+                view.get(keys, key).await?;
+            }
+            Ok::<_, latitude_client::Error>(())
+        });
+        Box::pin(read).await?;
+        ensure!((2..=3).contains(&runs.get()), "{} runs", runs.get());
+        Ok(())
+    });
+}
+
 /// Rule 2.
 #[test]
 fn a_driver_that_dies_blocks_no_write() {
