@@ -71,6 +71,8 @@ pub(super) fn empty_result(request: &Request) -> v1::reply::Result {
     }
 }
 
+type KeysOfRange = (Arc<RangeRecord>, Vec<Key>);
+
 struct Read<'a> {
     kv: &'a Kv,
     command: &'a v1::Command,
@@ -306,7 +308,7 @@ impl Read<'_> {
     }
 
     /// The distinct keys of each range, in order.
-    fn by_range(&self, keys: &[Key]) -> Result<Vec<(Arc<RangeRecord>, Vec<Key>)>, Error> {
+    fn by_range(&self, keys: &[Key]) -> Result<Vec<KeysOfRange>, Error> {
         let directory = self.kv.cluster.catalog.current();
         let mut groups = BTreeMap::new();
         for key in BTreeSet::from_iter(keys) {

@@ -357,7 +357,11 @@ fn a_page_avoids_a_replica_that_is_cut_off_and_ends_before_a_range_without_a_quo
 fn with_leases_twelve_idle_ranges_take_one_round_trip() {
     // A quiet range has no lease.
     let limits = Layout::small(10).limits;
-    play(Layout { limits, ..regions(10).with_leases() }, counters(12, 1), async |script| {
+    // Leaders in several regions need further round trips for their cut.
+    let voter = |region: &str| wire::RegionReplicas { region: region.into(), replicas: 1 };
+    let place = ["eu", "us", "ap"].map(voter).to_vec();
+    let keyspace = wire::CreateKeyspaceRequest { place, ..counters(12, 1) };
+    play(Layout { limits, ..regions(10).with_leases() }, keyspace, async |script| {
         script.host.send(1, add_all((0..12).map(|number| (number, 1)))).await?;
         sleep(2 * SECOND).await;
         let leader = script.range_of("0").await?.leader;

@@ -135,7 +135,7 @@ fn a_page_keeps_its_span_its_order_and_its_limits() {
             (wire::Scan { limit: 2, reverse: true, ..marked() }, "z= m= ..m [z,) [m,z)"),
             (wire::Scan { end: Some("z".into()), keys_only: true, ..full() }, "a= m= snapshot"),
             (wire::Scan { limit: 2, reverse: true, ..full() }, "z=old m=old ..m snapshot"),
-            (wire::Scan { max_bytes: 5, ..full() }, "a=old m=old ..z snapshot"),
+            (wire::Scan { max_bytes: 5, ..full() }, "a=old m=old ..m\\x00 snapshot"),
         ] {
             let scan = command(Level::Strict, Operation::Scan(scan));
             assert_eq!(page(script, 1, scan).await?, expected);

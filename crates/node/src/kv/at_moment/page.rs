@@ -15,11 +15,14 @@ use tokio::time::timeout_at;
 
 use super::{Parts, Read, moment_of, runs_again};
 use crate::kv::deadlines::Wait;
+use crate::kv::read::page::SHORT_ROWS_MAX;
 use crate::kv::read::{rest_of_span, size_of_rows, truncate_page};
-use crate::kv::request::{Paging, Scan};
+use crate::kv::request::Scan;
 
 /// The most ranges that are read at once.
 const CONCURRENT_MAX: usize = 64;
+/// A snapshot that asks for more rows than this reads that many ranges from the start.
+const WIDE_ROWS_MIN: usize = 1000;
 /// A range that is read in advance may return this many bytes, even if that exceeds its share of the page.
 const SHARE_MIN: usize = 64 << 10;
 /// After a failed part, the wait for those in flight. They then share the next run.
@@ -84,8 +87,11 @@ impl Read<'_> {
         let mut page = Page { scan, rows: Vec::new(), bytes: 0, fitting: 0 };
         let (mut unread, mut running) = (Some(scan.span.clone()), FuturesOrdered::new());
         // The page may end in any range, so it reads only as far ahead as it has come.
-        let mut width =
-            if scan.paging == (Paging::Snapshot { rows: None }) { CONCURRENT_MAX } else { 2 };
+        let is_long = scan.rows_max > SHORT_ROWS_MAX;
+        let mut width = match scan.is_snapshot() && scan.rows_max > WIDE_ROWS_MIN {
+            true => CONCURRENT_MAX,
+            false => 1 + usize::from(is_long),
+        };
         // The range and the resume key of a part that has ended early for no visible reason.
         let mut stalled = None;
         let resume = loop {
@@ -119,6 +125,7 @@ impl Read<'_> {
             let is_short = piece.has_all_room
                 && part.rows.len() < piece.rows_max.min(scan.rows_max)
                 && size_of_rows(&part.rows) < piece.bytes_max.min(scan.bytes_max);
+            let widens = is_long || part.rows.is_empty();
             page.add(part.rows);
             if page.has_spare_row() {
                 break None;
@@ -130,7 +137,8 @@ impl Read<'_> {
                         stalled = is_short.then_some((range, resume));
                     }
                 }
-                None => width = CONCURRENT_MAX.min(width + 2),
+                None if widens => width = CONCURRENT_MAX.min(width + 2),
+                None => {}
             }
         };
         Ok(parts.agree().then(|| v1::reply::Result::Scan(page.end(resume))))

@@ -22,10 +22,8 @@ use crate::replica::closed_timestamps::gone;
 
 /// A scan of at most this many rows usually ends in its first range, so it does no work in advance.
 pub(in crate::kv) const SHORT_ROWS_MAX: usize = 100;
-/// A full page gives way to an ordinary one after this time, or after a third of the request's remaining time.
-const FULL_PAGE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 8 };
 /// With less time than this, a full page is not attempted.
-const FULL_PAGE_TIME_MIN: Wait = Wait { fixed: Duration::ZERO, round_trips: 2 };
+const FULL_PAGE_TIME_MIN: Wait = Wait { fixed: Duration::ZERO, round_trips: 4 };
 
 impl Serving<'_> {
     /// Serves one page of a scan or a query.
@@ -108,14 +106,14 @@ impl Serving<'_> {
             ));
         }
         let (now, peers) = (Instant::now(), &self.kv.cluster.peers);
-        let share = self.give_up_at().saturating_duration_since(now) / 3;
+        let share = self.give_up_at().saturating_duration_since(now) * 2 / 3;
         if share < FULL_PAGE_TIME_MIN.duration(peers) {
             return Err(Error::new(
                 Reason::DeadlineExceeded,
                 "the timeout is too short for a full page",
             ));
         }
-        Ok(now + share.min(FULL_PAGE_TIMEOUT.duration(peers)))
+        Ok(now + share)
     }
 
     /// Starts on the following ranges while the first one waits for another region. Returns the full page, if it has
