@@ -35,7 +35,7 @@ const CATCHING_UP_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 20;
 /// The pause between two barriers, while one range's clock is behind another's.
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
-/// The pause between two barriers, while the save waits for a stuck transaction.
+/// The pause between two barriers, while the save waits for a stuck transaction or for a cut.
 const STUCK_PAUSE: Duration = Duration::from_millis(500);
 
 /// The settings of a backup.
@@ -243,7 +243,7 @@ impl Backup {
     /// Repeats barriers until the records have an exact moment, and then until they have the time of a cut. Returns that.
     async fn reach_moment(&mut self) -> Result<Timestamp> {
         let (mut wanted, mut restarts, mut stuck_since) = (None, 0, None);
-        let (mut cut, mut has_no_cut) = (None, false);
+        let (mut cut, mut first_cut, mut has_no_cut) = (None, None, false);
         loop {
             let complete_to = self.barrier().await?;
             // A keyspace that is missing here may have changes before that time.
@@ -281,8 +281,11 @@ impl Backup {
                 }
                 // Changes arrive during this call, so another barrier must follow even if it fails.
                 None if complete_to >= earliest => {
+                    let began = first_cut.get_or_insert_with(Instant::now);
                     cut = self.take_cut().await?;
-                    has_no_cut = cut.is_none();
+                    let may_retry =
+                        self.failed_cut.is_some() && began.elapsed() < self.options.timeout;
+                    has_no_cut = cut.is_none() && !may_retry;
                 }
                 _ => self.read_during(sleep_until(Instant::now() + BARRIER_PAUSE)).await?,
             }
@@ -295,6 +298,9 @@ impl Backup {
         let (client, ids) = (self.client.clone(), self.keyspaces.iter().map(|of| of.id).collect());
         let cut = self.read_during(Box::pin(client.admin().cut(ids))).await?;
         self.failed_cut = cut.as_ref().err().map(|error| gaps::no_instant(&error.message));
+        if cut.is_err() {
+            self.read_during(sleep_until(Instant::now() + STUCK_PAUSE)).await?;
+        }
         Ok(cut.unwrap_or_default())
     }
 
