@@ -147,7 +147,8 @@ impl Principal {
         let why = match (&self.0.proof, users.user(name)) {
             _ if !has_users(directory) => return Err(users_not_loaded()),
             (Proof::Nothing, None) => {
-                "the node requires authentication: give a certificate, a password or a token"
+                "the node requires authentication: give a certificate, a password or a token, as with --cert, --user or \
+                 LATITUDE_TOKEN"
                     .to_owned()
             }
             (Proof::Certificate(subject), _)

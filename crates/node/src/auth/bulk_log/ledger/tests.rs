@@ -124,7 +124,7 @@ fn a_deletion_is_partial_until_it_has_deleted_all_that_it_has_listed() {
         };
         ledger.count("ada", &from, &request(has_more, has_more.map_or(0, |_| 250)), now);
         ledger.count("ada", &from, &Served { deleted, ..request(None, 0) }, now);
-        let [line] = &ledger.take_due(now + IDLE)[..] else { panic!("not one line") };
+        let [line] = &ledger.take_due(now + MINUTE)[..] else { panic!("not one line") };
         assert_eq!(line.outcome(), expected, "{line:?}");
     }
 }
