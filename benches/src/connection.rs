@@ -44,6 +44,10 @@ impl From<io::Error> for Failure {
 
 /// A connection to a database. Clones share it.
 #[derive(Clone, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a run has one variant, so a box would only add a step"
+)]
 pub(crate) enum Connection {
     Latitude(Keyspace),
     Etcd(Etcd),

@@ -146,7 +146,7 @@ async fn a_watch_says_that_its_certificate_is_revoked() -> Result<()> {
     let root = workdir.root("certs", &node)?;
     eventually("the node serves", async || Ok(root.keyspace("default").put("k", "v").await?))
         .await?;
-    let login = "--ca stolen/ca.crt --cert stolen/client.root.crt --key stolen/client.root.key";
+    let login = "--ca stolen/ca.crt --cert stolen/client.root.crt";
     let mut watch = Cli::new(&[node.address()], workdir.0.path())
         .spawn(&format!("watch k --initial {login}"))?;
     watch.line().await?;

@@ -23,7 +23,7 @@ async fn commands_handle_files_scripts_and_prefixes() -> Result<()> {
     node.serves().await?;
     let cli = Cli::new(&[node.address()], dir.path());
     an_export_keeps_formulas_as_text_and_the_file_private(&cli).await?;
-    a_new_file_is_private_and_a_replaced_one_keeps_its_mode(&cli).await?;
+    a_new_file_is_private_and_a_replaced_one_keeps_its_mode(&cli)?;
     a_bad_file_is_refused_with_its_cause(&cli).await?;
     a_windows_script_stores_no_carriage_return(&cli).await?;
     an_unknown_keyspace_or_region_is_named(&cli).await?;
@@ -50,7 +50,7 @@ async fn an_export_keeps_formulas_as_text_and_the_file_private(cli: &Cli) -> Res
     Ok(())
 }
 
-async fn a_new_file_is_private_and_a_replaced_one_keeps_its_mode(cli: &Cli) -> Result<()> {
+fn a_new_file_is_private_and_a_replaced_one_keeps_its_mode(cli: &Cli) -> Result<()> {
     let reject = "import - --format jsonl --on-error continue --rejects rejects.jsonl";
     for (name, line, input) in [
         ("all.jsonl", "export --out all.jsonl", ""),

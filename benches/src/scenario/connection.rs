@@ -69,6 +69,10 @@ impl Connection {
 }
 
 /// A client that takes locks.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a run has one variant, so a box would only add a step"
+)]
 pub(super) enum Locker {
     Latitude(Keyspace, Duration),
     Etcd(Etcd, i64),

@@ -138,6 +138,8 @@ class Slips(unittest.IsolatedAsyncioTestCase):
             tx.get(self.db.keyspace("second"), "k")
             tx.get_many(self.db, ["warm", "hot"])
             self.db.put("hot", "v")
+            # A read of its own write keeps a transaction from using one moment.
+            tx.get(self.db, "hot")
 
         self.db.read(in_two_ranges)
         with self.assertRaisesRegex(LatitudeError, "'hot' in keyspace.*use `read`"):

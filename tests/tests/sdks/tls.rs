@@ -64,7 +64,8 @@ impl Site {
 
     /// Gives the node in `dir` a certificate for `host` from an intermediate, which is also in `DIR/intermediate.crt`.
     fn node_below_intermediate(&self, dir: &str, host: &str) -> Result<()> {
-        let (params, key) = (authority(dir), KeyPair::generate()?);
+        // OpenSSL takes a certificate for self-signed if its issuer has the same name.
+        let (params, key) = (authority(&format!("{dir} authority")), KeyPair::generate()?);
         let intermediate = params.signed_by(&key, &self.issuer)?.pem();
         fs::create_dir_all(self.path(dir))?;
         fs::copy(self.path("certs/ca.crt"), self.path(dir).join("ca.crt"))?;

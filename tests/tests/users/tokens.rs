@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::users::{Secured, refused};
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "a token expires by the wall clock")]
 async fn a_token_expires_on_open_streams_and_watches_also_in_a_partition() -> Result<()> {
     let it = Secured::start("token-expiry", &[]).await?;
     let lasting = it.root("admin user create ada --role app --token", "")?;
@@ -31,8 +32,8 @@ async fn a_token_expires_on_open_streams_and_watches_also_in_a_partition() -> Re
     for mut watch in watches {
         let ended = async {
             loop {
-                if let Err(error) = watch.next().await {
-                    return Err::<(), _>(error);
+                if let failed @ Err(_) = watch.next().await {
+                    return failed.map(drop);
                 }
             }
         };

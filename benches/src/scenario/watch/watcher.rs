@@ -13,6 +13,10 @@ use crate::peer::{Etcd, EtcdWatch};
 use crate::scenario::connection::{KEYSPACE, Node};
 
 /// A connection that many watches share.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a run has one variant, so a box would only add a step"
+)]
 pub(super) enum Source {
     Sdk(Keyspace),
     Bare(Channel),

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::wire::command::Operation;
-use latitude_client::{Level, wire};
-use latitude_consistency::Token;
+use latitude_client::{Level, Reason, wire};
 use latitude_range::Position;
 use latitude_sim::Cluster;
 use tokio::time::sleep;
 
 use super::script::{SECOND, Script, command, get, layout, play, put, split_at};
 use super::watches::watcher::Watcher;
+use crate::common::only_causes;
 
 /// A replica waits longer than this for a cause.
 const LAG: Duration = Duration::from_millis(300);
@@ -28,7 +28,7 @@ fn a_set_shows_no_element_from_the_log_without_its_unfolded_cause() {
         let [leader, origin, _] = script.nodes_of("k").await?;
         script.on(move |cluster| cluster.delay(origin, leader, 2 * SECOND / 5)).await;
         script.send(origin, Level::Causal, add("cause")).await?;
-        let token = script.send(origin, Level::Causal, get("k")).await?.token;
+        let token = only_causes(&script.send(origin, Level::Causal, get("k")).await?.token);
         let effect = wire::Command { token, ..command(Level::Strict, add("effect")) };
         script.host.send(leader, effect).await?;
         let elements = async |level, receipt: wire::ReceiptDetail| {
@@ -74,13 +74,13 @@ async fn write_pair(
     (leader, effect): (u32, Operation),
 ) -> Result<()> {
     script.send(origin, Level::Causal, cause).await?;
-    // A session that has made or read the cause would have it folded first. This one has only read another effect.
-    let reader = Token::decode(&script.send(origin, Level::Causal, scan()).await?.token)?;
-    let mut token = Token::new(reader.cluster);
-    token.observe_deps(reader.deps());
-    token.observe_clock(reader.clock());
-    let token = token.encode().into();
-    script.host.send(leader, wire::Command { token, ..command(Level::Strict, effect) }).await?;
+    let token = only_causes(&script.send(origin, Level::Causal, scan()).await?.token);
+    let effect = wire::Command { token, ..command(Level::Strict, effect) };
+    match script.host.send(leader, effect.clone()).await {
+        // An add returns the sum, so it waits for its cause until the origin counts as unreachable.
+        Err(error) if error.reason == Reason::NotFolded => script.host.send(leader, effect).await?,
+        result => result?,
+    };
     Ok(())
 }
 

@@ -248,6 +248,8 @@ fn replicated_local_writes_survive_the_loss_of_their_origin() {
     });
     assert_eq!(holders.len(), 3);
     assert!(!holders.contains(&LOST), "{holders:?}");
+    // The last entries of the move reach all replicas of the meta range.
+    cluster.run_for(Duration::from_secs(5)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);
 }
 

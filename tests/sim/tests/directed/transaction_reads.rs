@@ -593,7 +593,11 @@ fn a_stuck_lock_stops_only_folds_and_strong_reads_of_its_key() {
         ensure!(script.host.now() - began < SECOND / 2, "causal requests have waited");
 
         sleep(SECOND).await;
-        expect(script, leader, strict(get_many(&["0", "b", "c"])), "none local none").await?;
+        expect(script, leader, strict(get_many(&["0", "b"])), "none local").await?;
+        // The write to "c" waits behind the lock. A moment needs it, because all replicas have had it before.
+        expect(script, leader, strict(get("c")), "none").await?;
+        let error = script.send(leader, Level::Strict, get_many(&["b", "c"])).await.unwrap_err();
+        ensure!(error.message.contains("waits for a lock of transaction"), "{error}");
         let before = log_index(script, leader).await?;
         let error = script.send(leader, Level::Strict, get("a")).await.unwrap_err();
         ensure!(error.message.contains("locked by an open transaction"), "{error}");

@@ -313,8 +313,12 @@ fn a_write_with_a_context_brings_back_no_replaced_sibling() {
         assert_eq!(values, ["new"]);
 
         ada.write(cluster, far, Level::Causal, write(last, context));
-        assert_eq!(ada.siblings(cluster, leader, Level::Strict).0, Vec::from_iter(last));
+        // Ada's own strict read would wait for the writes that she has read.
+        cluster.run_for(LAG / 2).unwrap();
+        let mut other = Caller::new(format!("{last:?}"));
+        assert_eq!(other.siblings(cluster, leader, Level::Strict).0, Vec::from_iter(last));
         cluster.remove_all_delays();
         cluster.run_for(2 * LAG).unwrap();
+        assert_eq!(ada.siblings(cluster, leader, Level::Strict).0, Vec::from_iter(last));
     }
 }

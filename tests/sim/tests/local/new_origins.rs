@@ -13,7 +13,7 @@ use latitude_sim::scenario::ProbedRanges;
 use latitude_sim::{Cluster, Layout};
 use latitude_types::Timestamp;
 
-use crate::common::{WITHIN, run_near};
+use crate::common::{WITHIN, only_causes, run_near};
 use crate::local::helpers::{command, put};
 
 /// Replicas move from `OLD` to `NEW`, which share a region. The other two nodes have all ranges.
@@ -322,7 +322,7 @@ fn a_late_range_shows_no_element_without_the_one_that_it_depends_on() {
     moving.cluster.isolate(NEW);
     moving.send(NEW, add("cause"), &new_session).unwrap();
     moving.admit_at_reader_in_a_cut(DELIVERY);
-    let token = moving.send(NEW, get(MOVED), &new_session).unwrap();
+    let token = only_causes(&moving.send(NEW, get(MOVED), &new_session).unwrap());
     moving.send(READER, get(MOVED), &new_session).unwrap();
     run_near(&mut moving.cluster, LEADER, |host| {
         let effect = command(&PROBED.keyspace_of(MOVED), Level::Strict, add("effect"));

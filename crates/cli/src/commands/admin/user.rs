@@ -230,6 +230,7 @@ fn users_table(users: &[User]) -> String {
 }
 
 /// The id of a token, with its expiry.
+#[expect(clippy::disallowed_methods, reason = "the command line does not run in a simulation")]
 fn token_text(user: &User, id: &str) -> String {
     let Some(expiry) = user.token_expiries.iter().find(|expiry| expiry.id == id) else {
         return id.to_string();
