@@ -15,7 +15,8 @@ use tokio::try_join;
 use super::super::script::{SECOND, Script, get, layout, play, put, split_at};
 use super::moments::Function;
 use super::{
-    DELAY, TRANSFER, commit, expect, get_many, is_locked, scan_from, sequential, strict, text,
+    DELAY, Nodes, TRANSFER, commit, expect, fill, get_many, is_locked, scan_from, sequential,
+    strict, text,
 };
 
 /// Within the permitted offset.
@@ -26,14 +27,29 @@ const HIGH: [u32; 3] = [4, 5, 6];
 /// Places the ranges of `a` and `x`, each with its leader first, and writes `old` to both keys.
 async fn arrange(script: &Script, a: [u32; 3], x: [u32; 3]) -> Result<()> {
     for (key, nodes) in [("a", a), ("x", x)] {
-        script.place(key, nodes).await?;
-    }
-    for (key, nodes) in [("a", a), ("x", x)] {
-        script.lead(key, nodes[0]).await?;
+        place_with_leader(script, key, nodes).await?;
         script.strict().put(key, "old").await?;
     }
     // A node relies on its list of leaders for a second.
     sleep(SECOND).await;
+    Ok(())
+}
+
+/// Makes the first node the preferred leader, because the balancer would undo a transfer. That needs a spare node.
+async fn place_with_leader(script: &Script, key: &str, nodes: [u32; 3]) -> Result<()> {
+    let (range, wanted) = (script.range_of(key).await?, nodes[0]);
+    let mut now = [0, 1, 2].map(|at| range.replicas[at].node);
+    if let Some(at) = now.iter().position(|node| *node == wanted).filter(|at| *at > 0) {
+        now[at] = (1..).find(|node| !now.contains(node)).context("no spare node")?;
+        script.place(key, now).await?;
+    }
+    // A replica that moves keeps its rank.
+    now[0] = wanted;
+    script.place(key, now).await?;
+    script.place(key, nodes).await?;
+    sleep(3 * SECOND).await;
+    let leader = script.range_of(key).await?.leader;
+    ensure!(leader == wanted, "n{leader} leads {key}, and not n{wanted}");
     Ok(())
 }
 
@@ -229,9 +245,7 @@ fn a_function_runs_once_for_each_late_leader_at_most() {
     play(layout(12, 6), split_at(&["m"]), async |script| {
         arrange(script, LOW, HIGH).await?;
         script.split("p").await?;
-        script.lead("n", HIGH[1]).await?;
-        script.lead("x", HIGH[2]).await?;
-        sleep(2 * SECOND).await;
+        place_with_leader(script, "x", [5, 4, 6]).await?;
         let client = script.host.client_behind(1);
         let keys = &client.keyspace(latitude_sim::workload::KEYSPACE).with_level(Level::Strict);
         keys.get("a").await?;
@@ -280,11 +294,14 @@ fn a_leader_that_was_elected_after_the_cut_costs_a_run() {
     play(layout(5, 5), split_at(&["m"]), async |script| {
         arrange(script, LOW, [4, 5, 1]).await?;
         script.on(|cluster| delay_all(cluster, &LOW, &[4, 5], DELAY)).await;
+        // Only node 1 and its neighbours know its clock. A new connection would take too long.
+        let slow = script.host.connect(4)?;
+        slow(strict(get("x"))).await?;
         script.on(|cluster| cluster.skew(1, SKEW_MS)).await;
         let mut function = Function::new(script, 1, Level::Strict);
         function.get(&["a"], "old, exact").await?;
         script.send(1, Level::Strict, put("a", "new")).await?;
-        script.send(4, Level::Strict, put("x", "new")).await?;
+        slow(strict(put("x", "new"))).await?;
         script.on(Cluster::remove_all_delays).await;
         script.lead("x", 1).await?;
         let mut after_split = function.clone();
@@ -299,7 +316,7 @@ fn a_leader_that_was_elected_after_the_cut_costs_a_run() {
 /// Rule 3.
 #[test]
 fn a_deposed_leader_confirms_no_cut() {
-    play(layout(6, 3), split_at(&[]), async |script| {
+    play(layout(6, 4), split_at(&[]), async |script| {
         script.split("m").await?;
         arrange(script, LOW, LOW).await?;
         script.on(|cluster| cluster.pause(1)).await;
@@ -314,13 +331,47 @@ fn a_deposed_leader_confirms_no_cut() {
     });
 }
 
+/// Rule 3. The leader does not know yet that it is cut off.
+#[test]
+fn a_leader_without_a_quorum_confirms_no_cut() {
+    play(layout(13, 4), split_at(&[]), async |script| {
+        script.split("m").await?;
+        arrange(script, LOW, LOW).await?;
+        script.on(|cluster| cluster.isolate(1)).await;
+        let reply = script.send(1, Level::Strict, get_many(&["a", "x"])).await;
+        ensure!(reply.is_err(), "{reply:?}");
+        Ok(())
+    });
+}
+
+/// Rule 7. The last cut is ahead of the reader's clock, so only its age shows that it is too old.
+#[test]
+fn a_read_shares_no_cut_from_before_its_arrival() {
+    // Between near leaders, the driver awaits each cut before the next.
+    let tick = Duration::from_millis(1);
+    play(
+        latitude_sim::Layout { tick, near: (tick, tick), ..layout(14, 3) },
+        split_at(&["m"]),
+        async |script| {
+            let Nodes { a, x, coordinator: reader } = fill(script).await?;
+            sleep(SECOND).await;
+            script.on(move |cluster| delay_all(cluster, &[a, x], &[reader], DELAY)).await;
+            script.on(move |cluster| [a, x].map(|node| cluster.skew(node, SKEW_MS))).await;
+            expect(script, a, strict(get_many(&["a", "x"])), "old old").await?;
+            script.send(a, Level::Strict, put("a", "new")).await?;
+            let read = wire::Command { timeout_ms: 10_000, ..strict(get_many(&["a", "x"])) };
+            expect(script, reader, read, "new old").await.map(drop)
+        },
+    );
+}
+
 /// Rule 4. One node leads both ranges, and `x` commits slowly.
 #[test]
 fn a_get_after_a_cut_has_the_entries_that_were_in_flight() {
     play(layout(7, 5), split_at(&["m"]), async |script| {
         arrange(script, LOW, [4, 5, 1]).await?;
         script.split("p").await?;
-        script.lead("x", 1).await?;
+        place_with_leader(script, "x", [1, 4, 5]).await?;
         script.send(1, Level::Strict, put("x", "old")).await?;
         sleep(SECOND).await;
         script.on(|cluster| [4, 5].map(|node| cluster.slow_disk(node, DELAY))).await;
@@ -344,12 +395,13 @@ fn a_transaction_that_a_get_has_seen_is_not_hidden_by_a_vote_outside_the_cut() {
     play(layout(8, 6), split_at(&["m"]), async |script| {
         arrange(script, LOW, [6, 5, 4]).await?;
         script.split("p").await?;
-        script.lead("x", 4).await?;
+        place_with_leader(script, "x", HIGH).await?;
         commit(script, 5, &[("a", "old"), ("x", "old")]).await?;
         sleep(SECOND).await;
-        script.on(|cluster| cluster.delay(5, 4, SECOND / 15)).await;
+        script.on(|cluster| cluster.delay(5, 4, DELAY)).await;
         let reads = Box::pin(async {
-            script.until("a is locked", |cluster| is_locked(cluster, 2, "a")).await?;
+            script.until("a is locked", |cluster| is_locked(cluster, 1, "a")).await?;
+            script.on(Cluster::remove_all_delays).await;
             script.on(|cluster| delay_all(cluster, &HIGH, &LOW, DELAY)).await;
             script.on(|cluster| cluster.skew(4, SKEW_MS)).await;
             while text(&script.send(4, Level::Strict, get("x")).await?) != "new" {}
@@ -412,7 +464,7 @@ fn a_read_within_a_home_neither_pauses_nor_needs_another_region() {
 #[test]
 fn a_node_that_is_cut_off_reads_old_rows_at_sequential_in_both_orders_of_their_ranges() {
     for busy in ["b", "y"] {
-        play(layout(10, 3), split_at(&["m"]), async move |script| {
+        play(layout(10, 4), split_at(&["m"]), async move |script| {
             arrange(script, LOW, LOW).await?;
             sleep(4 * SECOND).await;
             script.strict().put(busy, "new").await?;
