@@ -43,8 +43,8 @@ use crate::workload::{KEYSPACE, Summary, Workload};
 pub const STANDARD: Range<u64> = 0..64;
 /// The subset that runs before every commit. It also hits every mark, nearly all of them twice, in two fifths
 /// of the time.
-pub const QUICK: [u64; 22] =
-    [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 60, 62];
+pub const QUICK: [u64; 23] =
+    [0, 1, 6, 8, 9, 10, 13, 16, 19, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 60, 62];
 /// Seeds with the applications that run before every commit.
 pub const QUICK_APPLICATIONS: [u64; 3] = [64, 67, 70];
 /// A seed whose workload has more than 16 ranges, which runs before every commit.
