@@ -26,13 +26,11 @@ func (c *Client) Batch(ctx context.Context, ops []Op, opts ...Option) ([]Result,
 	var taken atomic.Int64
 	var workers sync.WaitGroup
 	for range min(len(ops), batchWindow) {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for i := taken.Add(1) - 1; i < int64(len(ops)); i = taken.Add(1) - 1 {
 				results[i] = c.result(ctx, ops[i])
 			}
-		}()
+		})
 	}
 	workers.Wait()
 	var first error

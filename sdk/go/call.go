@@ -71,11 +71,11 @@ func (c *Client) executeIn(ctx context.Context, trace *requestTrace, command *pb
 	if size > commandBytesMax {
 		return nil, newError("VALUE_TOO_LARGE", "the request has more than 16 MiB: split it")
 	}
-	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now(), trace: trace}
-	call.generation = c.pin
-	call.backoff = backoff{budget: &c.nodes.budget, deadline: deadline}
-	// A write may wait for a join while it has a place, so a queued join could deadlock.
-	call.isUrgent = command.GetRenewLock() != nil || command.GetUnlock() != nil || command.GetJoin() != nil
+	call := call{Client: c, command: command, bytes: size, patience: patienceFirst, began: time.Now(), trace: trace,
+		generation: c.pin,
+		backoff:    backoff{budget: &c.nodes.budget, deadline: deadline},
+		// A write may wait for a join while it has a place, so a queued join could deadlock.
+		isUrgent: command.GetRenewLock() != nil || command.GetUnlock() != nil || command.GetJoin() != nil}
 	if isWrite(command) {
 		// A write needs a new id at a weaker level, so the client falls back, and not the node.
 		call.isWrite, call.weaker, command.Accept = true, command.Accept, nil

@@ -30,10 +30,10 @@ esac
 
 tools=$(mktemp -d)
 trap 'rm -rf "$tools"' EXIT
-GOBIN=$tools go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.10
-GOBIN=$tools go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.5.1
+GOBIN=$tools go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
+GOBIN=$tools go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-deps \
-  --target "$tools" grpcio-tools==1.75.1
+  --target "$tools" grpcio-tools==1.86.1
 
 options="module=$module"
 for file in "${files[@]}"; do

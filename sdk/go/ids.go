@@ -47,9 +47,7 @@ func newIDs() *ids {
 // replaceClient takes a new client id. Writes in flight keep the old one.
 func (i *ids) replaceClient() {
 	i.client = make([]byte, 16)
-	if _, err := rand.Read(i.client); err != nil {
-		panic(err) // As rand.Read itself does since Go 1.24.
-	}
+	rand.Read(i.client)
 }
 
 // expireClock makes each session read the clock before it writes, because the estimate is behind.

@@ -95,7 +95,7 @@ func parseQuery(query string) (map[string]string, error) {
 
 func parseSeeds(hosts string) ([]string, error) {
 	var seeds []string
-	for _, host := range strings.Split(hosts, ",") {
+	for host := range strings.SplitSeq(hosts, ",") {
 		found, port := hostPattern.FindStringSubmatch(host), 0
 		if found != nil {
 			port, _ = strconv.Atoi(cmp.Or(found[2], "7400"))

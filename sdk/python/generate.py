@@ -1,7 +1,7 @@
 """Generates `latitude/v1` from the repository's protocol. With `--check`, fails if that is due.
 
-Generating needs `pip install grpcio-tools==1.49.1` on Python 3.11: the code of a newer generator refuses older
-versions of `protobuf`.
+Generating needs `pip install grpcio-tools==1.86.1`. Its code refuses older versions of `protobuf`, so raise the
+bounds in `pyproject.toml` with it.
 """
 
 import hashlib

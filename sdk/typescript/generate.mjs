@@ -6,8 +6,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import { fileURLToPath, URL } from "node:url";
 
-// Later versions of the plugin need Node 22.
-const TOOLS = ["@bufbuild/buf@1.76.0", "@bufbuild/protoc-gen-es@2.13.0"];
+const TOOLS = ["@bufbuild/buf@1.76.0", "@bufbuild/protoc-gen-es@2.17.0"];
 const PROTO = "../../proto";
 const FILES = ["types", "latitude", "admin"].map((name) => `${PROTO}/latitude/v1/${name}.proto`);
 const STAMP = "src/generated/stamp.txt";

@@ -17,9 +17,9 @@ pub struct Tools {
 
 /// The toolchains of the SDKs in `sdk/`.
 pub static SDKS: Tools = Tools {
-    names: "Python 3.11 with venv, Node.js 20, Go 1.26 and curl",
-    probe: "python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 11)'
-        node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)'
+    names: "Python 3.15 with venv, Node.js 26, Go 1.27 and curl",
+    probe: "python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 15)'
+        node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)'
         go -C ../sdk/go list -m
         command -v npm
         command -v curl",

@@ -28,17 +28,17 @@ fn require_toolchains() -> Result<()> {
         output.is_ok_and(|output| output.status.success())
     };
     anyhow::ensure!(
-        has("import sys; assert sys.version_info >= (3, 11)"),
-        "the Python SDK needs python3 3.11 or later"
+        has("import sys; assert sys.version_info >= (3, 15)"),
+        "the Python SDK needs python3 3.15 or later"
     );
     if !has("import ensurepip") {
         packages::install("The Python SDK needs the module venv", &["python3-venv"])?;
     }
-    let is_recent = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
-    require("Node.js 20 or later, with npm", Command::new("node").args(["-e", is_recent]))?;
+    let is_recent = "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)";
+    require("Node.js 26 or later, with npm", Command::new("node").args(["-e", is_recent]))?;
     // An older version cannot read `go.mod`.
     require(
-        "Go 1.26 or later",
+        "Go 1.27 or later",
         Command::new("go").current_dir(cargo::root().join("sdk/go")).args(["list", "-m"]),
     )
 }

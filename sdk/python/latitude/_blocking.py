@@ -3,7 +3,7 @@
 import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 from . import aio
 from ._transaction import Run, Writes
@@ -12,16 +12,12 @@ from ._window import IN_FLIGHT_MAX
 from .ops import Seconds
 from .results import Event, Leader, Level
 
-P = ParamSpec("P")
-T = TypeVar("T")
-U = TypeVar("U")
-
 
 class _Handle:
     _inner: Any
 
 
-def _then(
+def _then[**P, T, U](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], convert: Callable[[T], U]
 ) -> Callable[Concatenate[Any, P], U]:
     @functools.wraps(method)
@@ -31,11 +27,15 @@ def _then(
     return call
 
 
-def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def _blocking[**P, T](
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
     return _then(method, lambda result: result)
 
 
-def _iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
+def _iterating[**P, T](
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Any, P], Iterator[T]]:
     async def step(items: AsyncIterator[T]) -> T | None:
         return await anext(items, None)
 
@@ -170,7 +170,7 @@ class Transaction(View, Writes):
     """One run of a transaction's function. Its writes are buffered."""
 
 
-async def _call_blocking(function: Callable[[U], T], argument: U) -> T:
+async def _call_blocking[U, T](function: Callable[[U], T], argument: U) -> T:
     result = function(argument)
     if inspect.iscoroutine(result):
         result.close()
@@ -230,7 +230,7 @@ class Client(_Handle):
     lock = _then(aio.Client.lock, Guard)
     try_lock = _then(aio.Client.try_lock, lambda guard: Guard(guard) if guard else None)
 
-    def transaction(
+    def transaction[T](
         self,
         function: Callable[[Transaction], T],
         *,
@@ -251,7 +251,7 @@ class Client(_Handle):
 
         return run(self._inner.transaction(call, timeout=timeout, repeatable=repeatable, traceparent=traceparent))
 
-    def read(
+    def read[T](
         self,
         function: Callable[[View], T],
         level: Level | None = None,
@@ -270,14 +270,14 @@ class Client(_Handle):
 
         return run(self._inner.read(call, level, timeout=timeout, traceparent=traceparent))
 
-    def keyspace(self, name: str, **options: Unpack[aio.Defaults]) -> "Client":
+    def keyspace(self, name: str, **options: Unpack[aio.Defaults]) -> Client:
         """A handle to a keyspace in the same session. `options` become its defaults.
 
         It inherits the other defaults of this handle, but not the `ttl` of another keyspace.
         """
         return Client(self._inner.keyspace(name, **options))
 
-    def session(self, token: str | None = None) -> "Client":
+    def session(self, token: str | None = None) -> Client:
         """A handle with another session: a new one, or the one that `token` continues."""
         return Client(self._inner.session(token))
 

@@ -64,7 +64,7 @@ class Context:
     # No caller sees the errors of its commands, so they continue in a new session.
     is_background: bool = False
 
-    def pinned(self) -> "Context":
+    def pinned(self) -> Context:
         """The context for all commands of a call that begins now. They fail after a reset of the session."""
         if self.generation is not None or not self.session.resets:
             return self

@@ -9,7 +9,7 @@ import itertools
 import os
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
@@ -33,13 +33,12 @@ _EXPLAIN_SECONDS = 2.0
 # A connection that is in use reads the revocation list this often.
 _RECHECK_SECONDS = 1.0
 
-T = TypeVar("T")
 Outcome = bytes | types.Error
 
 _opening = threading.RLock()
-_open: set["Connection"] = set()
+_open: set[Connection] = set()
 # The parent's connections. Closing or freeing one would shut down the socket that the parent still uses.
-_inherited: list["Connection"] = []
+_inherited: list[Connection] = []
 _threads: set[threading.Thread] = set()
 
 
@@ -179,7 +178,7 @@ class Connection:
             raise _RefusedError(f"{self.address}: {self._refusal}")
         return self._channel
 
-    def _while_trusted(self, messages: Iterator[T]) -> Iterator[T]:
+    def _while_trusted[T](self, messages: Iterator[T]) -> Iterator[T]:
         return itertools.takewhile(lambda _: self._recheck(), messages) if self._tls else messages
 
     def _recheck(self) -> bool:
@@ -230,7 +229,7 @@ def _details(status: bytes) -> types.Error | None:
         fields: Any = unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(status))
         details = (any_pb2.Any.FromString(field.data) for field in fields if field.field_number == 3)
         return error if any(detail.Unpack(error) for detail in details) else None
-    except (DecodeError, TypeError):
+    except DecodeError, TypeError:
         return None
 
 

@@ -17,7 +17,7 @@ _inputs: set[IO[bytes]] = set()
 
 
 class Fixture:
-    def __init__(self, process: "subprocess.Popen[bytes]", errors: IO[bytes]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], errors: IO[bytes]) -> None:
         assert process.stdin and process.stdout
         self._input, self._output, self._errors = process.stdin, process.stdout, errors
         self._lock = threading.Lock()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 _pid = os.getpid()
 _resets: list[Callable[[], None]] = []
 # By process id, because a thread of the parent may have held its lock at the fork.
-_locks: "dict[int, threading.RLock]" = {}
+_locks: dict[int, threading.RLock] = {}
 
 
 def in_child(reset: Callable[[], None]) -> None:

@@ -5,12 +5,10 @@ import queue
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from . import _background, _revocation
 from ._revocation import CertificateId
-
-T = TypeVar("T")
 
 # The start of HTTP/2, with empty settings. A node replies to it.
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
@@ -52,7 +50,7 @@ def certificate_of(
     def shake(plain: socket.socket, host: str) -> bytes:
         try:
             with context.wrap_socket(plain, server_hostname=host) as secure:
-                chain = _chain(secure)
+                chain = secure.get_unverified_chain()
                 if any(_revocation.identify(certificate) in revoked for certificate in chain):
                     raise TlsError("its certificate is revoked: issue a new one")
                 if await_reply:
@@ -80,14 +78,7 @@ def expect_plaintext(address: str, seconds: float) -> None:
     _at_any_address(address, seconds, greet)
 
 
-def _chain(secure: Any) -> list[bytes]:
-    """The node's certificate, then its intermediates. The method is public only from Python 3.13."""
-    if hasattr(secure, "get_unverified_chain"):
-        return list(secure.get_unverified_chain())
-    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in secure._sslobj.get_unverified_chain()]
-
-
-def _at_any_address(address: str, seconds: float, use: Callable[[socket.socket, str], T]) -> T:
+def _at_any_address[T](address: str, seconds: float, use: Callable[[socket.socket, str], T]) -> T:
     """Returns the first success among the addresses of a name. Otherwise raises an OSError, preferably a TlsError."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")

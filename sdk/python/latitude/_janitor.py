@@ -13,7 +13,7 @@ from . import _background, _fork
 
 _tasks: deque[Callable[[], None]] = deque()
 # Releasing it wakes the thread. Unlike setting an event, that acquires nothing. None: no thread is running.
-_wakeup: "threading.Lock | None" = None
+_wakeup: threading.Lock | None = None
 
 
 def submit(task: Callable[[], None]) -> None:
@@ -36,7 +36,7 @@ def stop() -> None:
     _wake(wakeup)
 
 
-def _wake(wakeup: "threading.Lock | None") -> None:
+def _wake(wakeup: threading.Lock | None) -> None:
     if wakeup is not None:
         with contextlib.suppress(RuntimeError):  # A wakeup is already pending.
             wakeup.release()

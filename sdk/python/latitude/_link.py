@@ -31,7 +31,7 @@ class Shared:
     on_clock: Callable[[int], None]
     in_flight_max: int
     # Whether another link is ready for the commands that are stuck on this one.
-    has_alternative: Callable[["Link"], bool]
+    has_alternative: Callable[[Link], bool]
 
 
 class Link:

@@ -36,7 +36,7 @@ _DETOUR_SECONDS = 1.0
 # The feature level of release 0.6.0.
 _FEATURE_LEVEL_MIN = 9
 
-_all: "weakref.WeakSet[Nodes]" = weakref.WeakSet()
+_all: weakref.WeakSet[Nodes] = weakref.WeakSet()
 
 
 @dataclass(slots=True)

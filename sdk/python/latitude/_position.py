@@ -37,6 +37,6 @@ def decode(text: str) -> tuple[bytes, bytes]:
         version, length = struct.unpack_from("<BI", data)
         if version == 1 and 5 + length + 4 <= len(data) and _checksum(data[:-4]) == data[-4:]:
             return data[5 : 5 + length], data[5 + length : -4]
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         pass
     raise LatitudeError("POSITION_INVALID", "the position is corrupt or truncated: pass it unchanged")

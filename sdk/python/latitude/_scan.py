@@ -38,7 +38,7 @@ class Scan:
         span = self.span
         return pb.Scan(start=span.start, end=span.end, reverse=self.reverse, keys_only=self.keys_only, limit=rows)
 
-    def rest(self, page: pb.ScanResult, rows: int) -> "Scan":
+    def rest(self, page: pb.ScanResult, rows: int) -> Scan:
         limit = None if self.limit is None else self.limit - rows
         return replace(self, span=self.span.rest(page, reverse=self.reverse), limit=limit)
 

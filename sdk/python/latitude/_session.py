@@ -14,7 +14,7 @@ _SLOTS_RESERVED = 16
 class Slot:
     """A slot that a session has taken. It is free again when the session has no command in flight."""
 
-    owner: "Slots"
+    owner: Slots
     number: int
     commands: int = 0
 

@@ -27,12 +27,12 @@ class Tracer:
     def __init__(self, tracer: trace.Tracer) -> None:
         self._tracer = tracer
 
-    def command(self, command: pb.Command) -> "Request | None":
+    def command(self, command: pb.Command) -> Request | None:
         operation = command.WhichOneof("operation") or ""
         keyspace = command.keyspace or ("locks" if operation in ("lock", "unlock") else "")
         return None if operation in _UNTRACED else self.request(operation, keyspace, command)
 
-    def request(self, operation: str, keyspace: str, command: pb.Command | None = None) -> "Request":
+    def request(self, operation: str, keyspace: str, command: pb.Command | None = None) -> Request:
         keyspace = keyspace or "default"
         attributes = _attributes(operation) | {"db.namespace": keyspace}
         span = self._tracer.start_span(f"{operation} {keyspace}", kind=trace.SpanKind.CLIENT, attributes=attributes)

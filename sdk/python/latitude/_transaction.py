@@ -18,7 +18,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from . import _options, _scan, ops
 from ._call import Call, Context
@@ -37,8 +37,6 @@ from .v1 import latitude_pb2 as pb
 if TYPE_CHECKING:
     from ._trace import NextRun
 
-T = TypeVar("T")
-R = TypeVar("R", bound="Run")
 # A keyspace and a key.
 _Address = tuple[str, bytes]
 # The first and the longest pause before a function runs again.
@@ -82,7 +80,7 @@ def new_call_id() -> int:
     return secrets.randbits(63) + 1
 
 
-def to_commit(sender: "Sender", changes: Iterable[Changes]) -> pb.Commit:
+def to_commit(sender: Sender, changes: Iterable[Changes]) -> pb.Commit:
     commit = pb.Commit()
     for keyspace, conditions, writes in changes:
         name, ttl = sender.name_and_ttl(keyspace)
@@ -465,7 +463,7 @@ class Transaction(View, Writes):
 _running: ContextVar[tuple[Buffer, ...]] = ContextVar("latitude_transactions", default=())
 
 
-async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]], *, is_repeatable: bool) -> T:
+async def run[T](sender: Sender, function: Callable[[Transaction], Awaitable[T]], *, is_repeatable: bool) -> T:
     deadline, pause = now() + sender.timeout, _PAUSE_MIN_SECONDS
     moment: Moment | None = None
     with _traced(sender, "transaction") as next_run:
@@ -492,7 +490,7 @@ async def run(sender: Sender, function: Callable[[Transaction], Awaitable[T]], *
             moment = Moment(sender.context.waiters, is_required=False) if buffer.only_reads and not moment else None
 
 
-async def read(sender: Sender, function: Callable[[View], Awaitable[T]]) -> T:
+async def read[T](sender: Sender, function: Callable[[View], Awaitable[T]]) -> T:
     deadline, opaque = now() + sender.timeout, b""
     with _traced(sender, "read") as next_run:
         while True:
@@ -515,12 +513,12 @@ async def read(sender: Sender, function: Callable[[View], Awaitable[T]]) -> T:
             opaque = moment.opaque
 
 
-def _traced(sender: Sender, operation: str) -> "contextlib.AbstractContextManager[NextRun]":
+def _traced(sender: Sender, operation: str) -> contextlib.AbstractContextManager[NextRun]:
     tracer = sender.context.nodes.tracer
     return tracer.function(operation) if tracer else contextlib.nullcontext(contextlib.nullcontext)
 
 
-async def _run_once(function: Callable[[R], Awaitable[T]], argument: R) -> T:
+async def _run_once[R: Run, T](function: Callable[[R], Awaitable[T]], argument: R) -> T:
     buffer, enclosing = argument._buffer, _enclosing()
     _running.set((*enclosing, buffer))
     try:

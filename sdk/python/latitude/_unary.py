@@ -38,7 +38,7 @@ async def call(
     deadline: float,
     *,
     may_repeat: bool,
-    trace: "Request | None" = None,
+    trace: Request | None = None,
 ) -> bytes:
     """Retries until the deadline. Unless it `may_repeat`, it ends at an attempt that may have been applied."""
     failures = 0
@@ -54,7 +54,7 @@ async def call(
 
 
 async def _attempt(
-    context: Context, method: str, request: Message, deadline: float, trace: "Request | None"
+    context: Context, method: str, request: Message, deadline: float, trace: Request | None
 ) -> bytes | types.Error:
     link = await context.nodes.connect(context.waiters, deadline)
     if isinstance(link, types.Error):

@@ -13,9 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from types import BuiltinFunctionType
-from typing import Any, Generic, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 
 def _clock(platform: str) -> Callable[[], float]:
@@ -35,7 +33,7 @@ real_wall = functools.partial(time.clock_gettime, _LINUX_REALTIME_COARSE) if sys
 _TICK_SECONDS = 0.02
 
 
-class Waiter(Protocol[T]):
+class Waiter[T](Protocol):
     """A value that any thread sets once."""
 
     def set(self, value: T) -> None: ...
@@ -47,7 +45,7 @@ class Waiter(Protocol[T]):
 Waiters = Callable[[], Waiter[Any]]
 
 
-class ThreadWaiter(Generic[T]):
+class ThreadWaiter[T]:
     def __init__(self) -> None:
         self._value: T | None = None
         self._unset = threading.Lock()
@@ -77,7 +75,7 @@ _wakeups = _Wakeups()
 _wakeup_lock = threading.Lock()
 
 
-class TaskWaiter(Generic[T]):
+class TaskWaiter[T]:
     def __init__(self) -> None:
         self._value: T | None = None
         self._sleeper: tuple[asyncio.Future[None], deque[asyncio.Future[None]]] | None = None
@@ -162,7 +160,7 @@ def after_fork() -> None:
     _wakeup_lock, _wakeups.loop = threading.Lock(), None
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that awaits only `ThreadWaiter`s."""
     try:
         coroutine.send(None)

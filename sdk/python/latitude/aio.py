@@ -9,7 +9,7 @@ import dataclasses
 import random
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from . import _connection, _fork, _homes, _keyspaces, _lock, _options, _scan, _transaction, _unary, _url, ops
 from ._call import Call, Context
@@ -35,7 +35,6 @@ from .v1 import types_pb2 as types
 
 __all__ = ["Client", "Defaults", "Guard", "Observer", "Options", "Transaction", "View", "Watch", "connect"]
 
-T = TypeVar("T")
 
 _TOKEN_CHARACTERS_MAX = 128 << 10
 # The commands of a batch that are in flight together.
@@ -46,7 +45,7 @@ _ADMIN_SECONDS = 30.0
 
 async def connect(
     url: str, *, token: str | None = None, max_in_flight: int = IN_FLIGHT_MAX, **options: Unpack[Defaults]
-) -> "Client":
+) -> Client:
     """Connects to `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`.
 
     `token` is a login token. Calls beyond `max_in_flight` wait in a queue. `options` become the defaults of all calls,
@@ -436,7 +435,7 @@ class Client:
         sender = self._sender(timeout, traceparent)
         return await sender.commit(_transaction.to_commit(sender, changes))
 
-    async def transaction(
+    async def transaction[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
@@ -453,7 +452,7 @@ class Client:
         """
         return await _transaction.run(self._sender(timeout, traceparent), function, is_repeatable=repeatable)
 
-    async def read(
+    async def read[T](
         self,
         function: Callable[[View], Awaitable[T]],
         level: Level | None = None,

@@ -54,7 +54,7 @@ class Browser:
     form: str
     cookies: dict[str, str] = field(default_factory=lambda: {"csrftoken": "a" * 32})
 
-    def copy(self, **cookies: str) -> "Browser":
+    def copy(self, **cookies: str) -> Browser:
         return replace(self, cookies=self.cookies | cookies)
 
     def send(self, region: str, page: str = "", body: str | None = None) -> tuple[int, str]:
@@ -109,7 +109,7 @@ class Browser:
         for region in REGIONS:
             self.expect(region)
 
-    def expect_gone(self, ended: "Browser") -> None:
+    def expect_gone(self, ended: Browser) -> None:
         """With each browser's token, a region first waits for that browser's writes. So no write is still to come."""
         for region in REGIONS:
             self.copy().cart(region)

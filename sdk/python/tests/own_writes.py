@@ -8,7 +8,6 @@ import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 from unittest.mock import patch
 
 import latitude
@@ -16,12 +15,11 @@ from latitude import Client, Transaction, UnknownOutcomeError, aio, ops
 from latitude._span import Span
 from latitude._written_keys import _RECORD_BYTES_MAX, WrittenKeys
 
-T = TypeVar("T")
 # The runs of a transaction whose second run has kept its moment, or has been checked.
 KEPT, CHECKED = 2, 3
 
 
-def second_run(keys: Client, write: Callable[[], object], read: Callable[[Transaction], T]) -> tuple[T, int]:
+def second_run[T](keys: Client, write: Callable[[], object], read: Callable[[Transaction], T]) -> tuple[T, int]:
     """Runs a transaction whose first two runs conflict. Its second run calls `write` and then `read`.
 
     Returns the result of `read`, and the number of runs.

@@ -81,17 +81,12 @@ export class KeyvLatitude extends EventEmitter {
     return entries.map(() => true);
   }
 
-  /** Returns whether the key existed. */
+  /** Returns whether the key existed. There is no `deleteMany`, because Keyv 5 and 6 expect different results from it. */
   async delete(key: string): Promise<boolean> {
-    return this.deleteMany([key]);
-  }
-
-  /** Returns whether all keys existed. */
-  async deleteMany(keys: string[]): Promise<boolean> {
-    const stored = keys.map((key) => this.#prefix + key);
-    const found = await this.#run((db) => read(db, stored));
+    const stored = this.#prefix + key;
+    const found = await this.#run((db) => read(db, [stored]));
     // An absent key is deleted too, because a write from another region may be in flight.
-    await this.#run(async (db) => succeeded(await db.batch(stored.map((key) => ops.delete(key)))));
+    await this.#run(async (db) => succeeded(await db.batch([ops.delete(stored)])));
     return found.every(({ exists }) => exists);
   }
 

@@ -44,7 +44,6 @@ const USED_LATE = "the transaction is used after its function has returned: awai
 
 // The runs whose functions have called the current code, from the outermost one.
 const running = new AsyncLocalStorage<Transaction[]>();
-let runningCount = 0;
 
 /** The conditions and writes of a commit in one keyspace. */
 export interface Changes {
@@ -227,14 +226,11 @@ export class Transaction {
       this.#isGenerator = types.isGeneratorObject(result);
       return result;
     };
-    runningCount++;
     if (this.#sessionWrites) this.#sender.session.records.add(this.#sessionWrites);
     const started = running.run([...Transaction.#enclosing(), this], () => Promise.resolve().then(start));
     const [outcome] = await Promise.allSettled([started]);
     [this.#isOpen, this.#isUnfinished] = [false, this.#readsInFlight > 0];
     if (this.#sessionWrites) this.#sender.session.records.delete(this.#sessionWrites);
-    // While the storage is enabled, Node.js 20 tracks every promise of the process.
-    if (--runningCount === 0) running.disable();
     return outcome;
   }
 

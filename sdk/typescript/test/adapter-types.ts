@@ -2,13 +2,13 @@
 
 import type { Express } from "express";
 import type { Store } from "express-session";
-import type { KeyvStoreAdapter } from "keyv";
+import Keyv from "keyv";
 import { LatitudeStore } from "latitude/express";
 import { KeyvLatitude } from "latitude/keyv";
 
 const url = "latitude://127.0.0.1:7400";
 
-export const cache: KeyvStoreAdapter = new KeyvLatitude(url);
+export const cache = new Keyv({ store: new KeyvLatitude(url) });
 
 export function useLogins(app: Express): Store {
   const store = new LatitudeStore({ url });

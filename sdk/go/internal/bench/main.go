@@ -40,14 +40,12 @@ func (c *contender) measure() {
 	started, cpu := time.Now(), cpuTime()
 	var workers sync.WaitGroup
 	for range inFlight {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for time.Since(started) < roundTime {
 				check(c.call())
 				c.count.Add(1)
 			}
-		}()
+		})
 	}
 	workers.Wait()
 	c.elapsed += time.Since(started)

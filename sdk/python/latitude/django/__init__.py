@@ -1,1 +1,1 @@
-"""Backends for Django 5.2 or later: `latitude.django.sessions` and `latitude.django.cache`."""
+"""Backends for Django 6.1 or later: `latitude.django.sessions` and `latitude.django.cache`."""

@@ -4,7 +4,7 @@ import hashlib
 import pickle
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
@@ -20,7 +20,6 @@ from ._shared import raise_worst, run_all
 
 __all__ = ["LatitudeCache"]
 
-T = TypeVar("T")
 
 # `delete_prefix` rejects an empty prefix.
 _PREFIX = b"cache/"
@@ -168,7 +167,7 @@ class LatitudeCache(BaseCache):
             self.delete_many(too_large, version)
         return too_large
 
-    def _call(self, requests: Callable[[Client], T]) -> T:
+    def _call[T](self, requests: Callable[[Client], T]) -> T:
         """Sends requests in the Latitude session of the process, and replaces that session if it is blocked.
 
         One `add` just before a partition can block it, and the client itself would replace it only after 30 s.

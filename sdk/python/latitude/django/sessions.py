@@ -10,7 +10,7 @@ import contextlib
 import inspect
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -33,7 +33,6 @@ from ._shared import run_all
 
 __all__ = ["SessionMiddleware", "SessionStore"]
 
-T = TypeVar("T")
 
 _ID = re.compile(r"[\w-]{8,128}", re.ASCII)
 _DJANGO_MIDDLEWARE = "django.contrib.sessions.middleware.SessionMiddleware"
@@ -207,7 +206,7 @@ class SessionStore(SessionBase):
             message = f"the login may exist in a region that is unreachable: {self._blocked.message}"
             raise LatitudeError(self._blocked.reason, message)
 
-    def _call(self, requests: Callable[[Client], T], *, in_copy: bool = False) -> T:
+    def _call[T](self, requests: Callable[[Client], T], *, in_copy: bool = False) -> T:
         """Sends requests in the user's Latitude session, or in a new one if that is blocked. They are safe to repeat.
 
         A read or an extension runs `in_copy`, so that the user does not come to depend on other users' writes.
@@ -284,7 +283,7 @@ def _token_of(request: HttpRequest) -> str:
     """HAZARD: a token has only a checksum, and a forged one can move a node's clock. So no unsigned one is used."""
     try:
         return _signer().unsign(request.COOKIES.get(_cookie_name(), ""))
-    except (signing.BadSignature, UnicodeError):
+    except signing.BadSignature, UnicodeError:
         return ""
 
 

@@ -5,6 +5,7 @@ import { createServer } from "node:net";
 
 import keyvTestSuite, { keyvIteratorTests } from "@keyv/test-suite";
 import Keyv from "keyv";
+import Keyv6 from "keyv6";
 import { connect, LatitudeError, text } from "latitude";
 import { KeyvLatitude } from "latitude/keyv";
 import * as testing from "latitude/testing";
@@ -66,6 +67,23 @@ test("namespaces are separate, even with a common start or without Keyv's prefix
   await all[0].clear();
   await all[3].clear();
   expect(await Promise.all(all.map((keyv) => keyv.get("k")))).toEqual([undefined, 1, 2, undefined]);
+});
+
+// The suite above supports only Keyv 5.
+test("Keyv 6 reads, writes, expires, lists and clears the keys of its own namespace", async () => {
+  const [keyv, other] = ["six", "six:b"].map((namespace) => new Keyv6({ store: makeStore(), namespace }));
+  await other.set("k", "other");
+  expect(await keyv.set("k", { n: 1 }, DAY_MS)).toBe(true);
+  const { ttlMs } = await db.get("six/k");
+  expect(ttlMs > DAY_MS - timeoutMs && ttlMs <= DAY_MS).toBe(true);
+  expect(await keyv.setMany([{ key: "a", value: 1, ttl: DAY_MS }, { key: "b", value: 2 }])).toEqual([true, true]);
+  expect((await db.get("six/a")).ttlMs).toBeLessThanOrEqual(DAY_MS);
+  expect(await keyv.getMany(["k", "a", "none"])).toEqual([{ n: 1 }, 1, undefined]);
+  expect([await keyv.has("b"), await keyv.delete("b"), await keyv.has("b")]).toEqual([true, true, false]);
+  expect(await Array.fromAsync(keyv.iterator())).toEqual([["a", 1], ["k", { n: 1 }]]);
+  expect(await keyv.deleteMany(["a", "none"])).toEqual([true, false]);
+  await keyv.clear();
+  expect([await keyv.get("k"), await other.get("k")]).toEqual([undefined, "other"]);
 });
 
 test("a call is repeated after the client has given up its session", async () => {
