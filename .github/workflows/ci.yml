@@ -12,16 +12,19 @@ jobs:
   test:
     runs-on: ubuntu-latest
     # As root on Debian, xtask installs the tools that it needs.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       # The test of S3 backups installs its server with micromamba.
       - uses: mamba-org/setup-micromamba@v3
@@ -50,7 +53,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

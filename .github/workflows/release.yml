@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     container:
       # A build on a newer system needs a newer glibc than a release may.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The package tests create mount and network namespaces.
       options: --privileged
     timeout-minutes: 360
@@ -35,11 +35,11 @@ jobs:
       # The comparison with the last release builds the SDKs.
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - run: cargo xtask release --check
       - uses: actions/upload-artifact@v7
         with:
@@ -48,7 +48,7 @@ jobs:
           path: target/dist.tar
           if-no-files-found: error
       # The tests of the ARM release use the x86-64 program from above.
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           targets: aarch64-unknown-linux-gnu
       - run: cargo xtask release --check --target aarch64-unknown-linux-gnu

@@ -49,9 +49,12 @@ impl Machine {
 async fn library(dir: &Path, program: &Path) -> Result<PathBuf> {
     ensure!(cfg!(target_os = "linux"), "it needs Linux");
     let own = std::env::current_exe().context("cannot find the path of this program")?;
-    // Cargo builds the library in `deps`, and copies it from there only if the command names its package.
-    let built = own.with_file_name("deps").join(LIBRARY);
-    let library = if built.is_file() { built } else { own.with_file_name(LIBRARY) };
+    // Cargo copies the library out of its build directory only if the command names its package.
+    let builds = std::fs::read_dir(own.with_file_name("build").join("latitude-preload"));
+    let built =
+        builds.into_iter().flatten().flatten().map(|it| it.path().join("out").join(LIBRARY));
+    let dated = built.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
+    let library = dated.max().map_or_else(|| own.with_file_name(LIBRARY), |(_, path)| path);
     Defects::probe(&library, program, dir).await?;
     Ok(library)
 }

@@ -287,8 +287,7 @@ fn quick_jobs(meminfo: &str) -> usize {
 /// The number of objects that the build script of `librocksdb-sys` has created.
 fn objects(build: &Path) -> usize {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
-    entries(build)
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("librocksdb-sys-"))
+    entries(&build.join("librocksdb-sys"))
         .flat_map(|entry| entries(&entry.path().join("out")))
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "o"))
         .count()

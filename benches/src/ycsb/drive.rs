@@ -47,9 +47,9 @@ pub(crate) struct Shared {
 impl Shared {
     /// Claims one of the remaining operations. Stops the run if none remains.
     fn count_one(&self) -> bool {
-        let took = self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
-            remaining.checked_sub(1)
-        });
+        let took = self
+            .remaining
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         if took.is_err() {
             self.stop();
         }

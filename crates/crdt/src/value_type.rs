@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_numbers_of_the_types_never_change() {
         for (number, value_type) in (0..).zip(ValueType::ALL) {
-            assert_eq!(postcard::to_stdvec(&value_type), Ok(vec![number]));
+            assert_eq!(postcard::to_vec(&value_type), Ok(vec![number]));
         }
     }
 }

@@ -99,7 +99,7 @@ proptest! {
         let (other, other_ids) = merged(value_type, &shuffled);
         prop_assert_eq!(&one, &other);
         // Replicas compare bytes.
-        prop_assert_eq!(postcard::to_stdvec(&one.content), postcard::to_stdvec(&other.content));
+        prop_assert_eq!(postcard::to_vec(&one.content), postcard::to_vec(&other.content));
         // An id may have taken effect and then been removed, or the other way round. It is known in both
         // cases.
         prop_assert!(one_ids.keys().eq(other_ids.keys()));

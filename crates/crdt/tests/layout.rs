@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 fn hex<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) -> String {
-    let bytes = postcard::to_stdvec(value).expect("it serializes");
+    let bytes = postcard::to_vec(value).expect("it serializes");
     assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(value));
     hex::encode(bytes)
 }

@@ -54,7 +54,7 @@ impl BackupRecord {
 
     /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
+        postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize")
     }
 
     /// `None` for a record of a later version.

@@ -55,8 +55,8 @@ pub(crate) mod bare {
 /// Encodes `at_rest` as version 3 if `more` is the default, and otherwise both as version 4.
 fn encode<T: Serialize, M: Serialize + Default + PartialEq>(at_rest: &T, more: &M) -> Vec<u8> {
     let bytes = match *more == M::default() {
-        true => postcard::to_extend(at_rest, vec![REST]),
-        false => postcard::to_extend(&(at_rest, more), vec![CHANGES]),
+        true => postcard::serialize_with_flavor(at_rest, vec![REST]),
+        false => postcard::serialize_with_flavor(&(at_rest, more), vec![CHANGES]),
     };
     bytes.expect("our records serialize")
 }
@@ -67,7 +67,7 @@ fn decode<T: DeserializeOwned, M: DeserializeOwned + Default>(
     newest: u8,
 ) -> Result<(T, M), RecordError> {
     let fail = |message: String| RecordError { what, message };
-    let unreadable = |error: postcard::Error| fail(error.to_string());
+    let unreadable = |error: postcard::DeserializerError<_, _>| fail(error.to_string());
     match bytes {
         [REST, rest @ ..] => {
             postcard::from_bytes(rest).map(|record| (record, M::default())).map_err(unreadable)
@@ -275,9 +275,9 @@ pub(crate) mod tests {
     #[test]
     fn an_unversioned_record_has_the_layout_of_version_3_or_fails() {
         let (range, node) = (range(), node());
-        assert_eq!(postcard::to_stdvec(&range).unwrap(), range.encode()[1..]);
-        assert_eq!(postcard::to_stdvec(&node).unwrap(), node.encode()[1..]);
-        assert!(postcard::to_stdvec(&node.leave().unwrap()).is_err());
+        assert_eq!(postcard::to_vec(&range).unwrap(), range.encode()[1..]);
+        assert_eq!(postcard::to_vec(&node).unwrap(), node.encode()[1..]);
+        assert!(postcard::to_vec(&node.leave().unwrap()).is_err());
     }
 
     #[test]

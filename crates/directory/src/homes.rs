@@ -43,7 +43,7 @@ impl Homes {
 
     /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
+        postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize")
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, RecordError> {

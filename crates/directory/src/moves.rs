@@ -63,7 +63,7 @@ impl Move {
 
     /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
+        postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize")
     }
 
     /// Decodes a value of the meta range.

@@ -62,7 +62,8 @@ impl Retired {
 
     /// Encodes the record as a value of the meta range. An empty record has no row.
     pub fn row(&self) -> Option<Vec<u8>> {
-        let encode = || postcard::to_extend(self, vec![VERSION]).expect("our records serialize");
+        let encode =
+            || postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize");
         (*self != Self::default()).then(encode)
     }
 

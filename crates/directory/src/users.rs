@@ -308,7 +308,7 @@ impl Role {
 }
 
 fn encode(version: u8, record: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(record, vec![version]).expect("our records serialize")
+    postcard::serialize_with_flavor(record, vec![version]).expect("our records serialize")
 }
 
 fn decode<T: DeserializeOwned>(

@@ -3,7 +3,6 @@
 //! postcard writes fields in order without names, so a layout never changes within a version: a changed one
 //! gets the next number, and the old number stays readable.
 
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -42,6 +41,10 @@ pub enum DecodeError {
     },
 }
 
+/// The error of postcard for bytes that it cannot decode.
+pub type PostcardError =
+    postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 /// Encodes `value` after its version byte.
 pub(crate) fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     encode_between(&[version], value, 0)
@@ -51,11 +54,10 @@ pub(crate) fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
 ///
 /// The length is counted first: a buffer that grows copies its values again, and ends up to twice as large.
 pub fn encode_between<T: Serialize>(prefix: &[u8], value: &T, suffix_len: usize) -> Vec<u8> {
-    let len: usize =
-        postcard::serialize_with_flavor(value, Size::default()).expect("our structures serialize");
+    let len = postcard::serialized_size(value).expect("our structures serialize");
     let mut bytes = Vec::with_capacity(prefix.len() + len + suffix_len);
     bytes.extend_from_slice(prefix);
-    postcard::to_io(value, bytes).expect("our structures serialize")
+    postcard::serialize_with_flavor(value, bytes).expect("our structures serialize")
 }
 
 /// Decodes the value after the version byte `known`.
@@ -95,7 +97,7 @@ mod tests {
     fn an_encoding_takes_exactly_the_memory_that_it_needs() {
         let value = (u64::MAX, bytes::Bytes::from(vec![7; 1000]), Some(3u32));
         let bytes = encode_between(&[1, 2], &value, 8);
-        assert_eq!(bytes, postcard::to_extend(&value, vec![1, 2]).unwrap());
+        assert_eq!(bytes, postcard::serialize_with_flavor(&value, vec![1, 2]).unwrap());
         assert_eq!(bytes.capacity(), bytes.len() + 8);
     }
 }

@@ -312,7 +312,7 @@ impl Entry {
     /// # Errors
     /// [`DecodeError::Kind`] for a kind this version does not know: the replica must stop.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let damaged = |error: postcard::Error| DecodeError::Damaged {
+        let damaged = |error: crate::PostcardError| DecodeError::Damaged {
             what: "log entry",
             message: error.to_string(),
         };

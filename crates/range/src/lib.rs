@@ -86,7 +86,7 @@ mod version_bounds;
 
 pub use audit::{AUDIT_FORMAT, Audited, Auditor, differing};
 pub use changes::{Budget, Buffered, Cause, Change, ChangeBuffer, ENTRY_CHANGES_MAX};
-pub use codec::{DecodeError, encode_between};
+pub use codec::{DecodeError, PostcardError, encode_between};
 pub use command::{
     Audit, Condition, Expire, Precondition, Split, Sweep, Transaction, TransactionWrite,
 };

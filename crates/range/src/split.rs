@@ -122,6 +122,6 @@ mod tests {
     /// These bytes are in logs.
     #[test]
     fn the_layout_never_changes() {
-        assert_eq!(postcard::to_stdvec(&at("m")).unwrap(), [1, b'm', 9, 1, 7]);
+        assert_eq!(postcard::to_vec(&at("m")).unwrap(), [1, b'm', 9, 1, 7]);
     }
 }

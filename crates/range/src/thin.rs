@@ -99,7 +99,7 @@ impl ThinEntry {
                 Piece::Deltas { origin, from, to } => {
                     for delta in held(*origin, *from, *to) {
                         let carried = SegmentDelta::Whole(delta.encode());
-                        entry = postcard::to_io(&carried, entry)
+                        entry = postcard::serialize_with_flavor(&carried, entry)
                             .ok()
                             .filter(|entry| entry.len() <= len)?;
                     }
@@ -188,13 +188,13 @@ mod tests {
     fn the_layout_never_changes() {
         let deltas = Piece::Deltas { origin: NodeId(3), from: Timestamp(4), to: Timestamp(5) };
         let thin = ThinEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
-        assert_eq!(postcard::to_stdvec(&thin).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
+        assert_eq!(postcard::to_vec(&thin).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
     }
 
     #[test]
     fn a_damaged_message_restores_the_entry_or_nothing() {
         let (whole, deltas) = (whole(), deltas());
-        fuzz([postcard::to_stdvec(&thin_entry([2, 3]).unwrap()).unwrap()], |bytes| {
+        fuzz([postcard::to_vec(&thin_entry([2, 3]).unwrap()).unwrap()], |bytes| {
             let Ok(thin) = postcard::from_bytes(bytes) else { return false };
             assert!(restore(&thin, &deltas).is_none_or(|restored| restored == whole));
             true

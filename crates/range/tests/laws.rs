@@ -462,7 +462,7 @@ fn the_layout_of_dependencies_with_keyspaces_never_changes() {
     deps.limit(3);
     let items = [[7, 2, 70, 3], [0, 16, 40, 3], [5, 2, 50, 3], [0, 17, 0, 0], [6, 2, 60, 3]];
     let bytes = [&[0u8, 0, 5], items.as_flattened(), &[0, 0]].concat();
-    assert_eq!(postcard::to_stdvec(&deps).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(&deps).unwrap(), bytes);
     assert_eq!(postcard::from_bytes(&bytes), Ok(deps));
 }
 

@@ -21,7 +21,8 @@ pub enum DecodeError {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = postcard::to_extend(value, HEADER.to_vec()).expect("our records serialize");
+    let mut bytes =
+        postcard::serialize_with_flavor(value, HEADER.to_vec()).expect("our records serialize");
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     bytes
 }

@@ -61,7 +61,7 @@ impl Buffer {
             let grow = |held: usize| {
                 (held + bytes <= self.bytes_max / ROWS_DIVISOR).then_some(held + bytes)
             };
-            self.held_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok()
+            self.held_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok()
         })
     }
 

@@ -110,7 +110,7 @@ async fn a_receiver_ends_with_the_content_although_runners_and_nodes_are_killed_
     let mut standbys = [start("killed")?, start("paused")?];
 
     let write = async {
-        for number in 0.. {
+        for number in 0..usize::MAX {
             let (keys, key) =
                 (keys.clone().with_level(Level::ALL[number % 4]), format!("k/{}", number * 7 % 30));
             drop(if number % 5 == 0 {

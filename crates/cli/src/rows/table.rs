@@ -15,7 +15,7 @@ use super::{
 use crate::message::excerpt;
 
 /// The separators to try if none is given.
-pub(super) const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(super) const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// The number of lines that are searched for the header. A title, an author or a date may precede it.
 const HEADER_SEARCH_LINES: usize = 20;

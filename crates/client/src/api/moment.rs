@@ -93,7 +93,8 @@ impl Moment {
         started: Instant,
         deadline: Instant,
     ) -> Result<Served> {
-        let choosing = Some(self.choosing.lock().await).filter(|_| self.opaque().is_empty());
+        let choosing = self.choosing.lock().await;
+        let choosing = self.opaque().is_empty().then_some(choosing);
         if !self.is_lost() {
             let served = client.run_at_level(call, started, deadline, false).await?;
             if self.accept(&served.reply)? {

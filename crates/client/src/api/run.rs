@@ -25,6 +25,8 @@
 //! Invariant: once any attempt of a write may have taken effect, the operation's error has the outcome
 //! `Unknown`. Only the abort of a transaction settles its earlier attempts.
 
+#![expect(clippy::result_large_err, reason = "an attempt's reply is larger than its failure")]
+
 mod attempt;
 mod budget;
 mod failure;

@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn these_tests_cover_every_operation() {
         for (number, op) in (0..).zip(all()) {
-            assert_eq!(postcard::to_stdvec(&op).unwrap()[0], number, "{op:?}");
+            assert_eq!(postcard::to_vec(&op).unwrap()[0], number, "{op:?}");
         }
         let mut next_variant = [0; 64];
         next_variant[0] = all().len() as u8;

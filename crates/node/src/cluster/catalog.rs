@@ -232,7 +232,7 @@ pub(crate) fn from_wire(
 pub(crate) fn to_wire(directory: &Directory) -> Vec<u8> {
     let meta = directory.range(RangeId::META).map(|meta| meta.encode()).unwrap_or_default();
     let rows = WireRows { meta, rows: directory.rows() };
-    postcard::to_stdvec(&rows).expect("our records serialize")
+    postcard::to_vec(&rows).expect("our records serialize")
 }
 
 #[cfg(test)]
@@ -295,7 +295,7 @@ pub(crate) mod tests {
     fn a_directory_without_the_meta_range_is_refused() {
         let received = |meta: RangeRecord| {
             let rows = WireRows { meta: meta.encode(), rows: Vec::new() };
-            from_wire(1, &postcard::to_stdvec(&rows).unwrap(), &[founder(1)])
+            from_wire(1, &postcard::to_vec(&rows).unwrap(), &[founder(1)])
         };
         assert!(received(meta()).is_ok());
         assert!(received(RangeRecord { id: RangeId(7), ..meta() }).is_err());

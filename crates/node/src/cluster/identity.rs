@@ -87,7 +87,8 @@ impl Identity {
     }
 
     pub(crate) fn stage(&self, batch: &mut Batch) {
-        let row = postcard::to_extend(self, vec![VERSION]).expect("our records serialize");
+        let row =
+            postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize");
         batch.put(Column::Node, key::node::ident(), row);
     }
 }

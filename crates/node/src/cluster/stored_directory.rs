@@ -61,7 +61,7 @@ pub(crate) fn stage(meta: Vec<u8>, nodes: &[NodeRecord], batch: &mut Batch) {
 
 fn encode_cluster<'a>(meta: Vec<u8>, nodes: impl Iterator<Item = &'a NodeRecord>) -> Vec<u8> {
     let nodes = nodes.map(NodeRecord::encode).collect();
-    postcard::to_stdvec(&StoredCluster { meta, nodes }).expect("our records serialize")
+    postcard::to_vec(&StoredCluster { meta, nodes }).expect("our records serialize")
 }
 
 /// The row of node `own`. `None` for a directory that was not read from the meta range.
@@ -72,7 +72,7 @@ fn encode(directory: &Directory, own: NodeId) -> Option<Vec<u8>> {
         return Some(row);
     }
     let whole = WholeDirectory { version: directory.version(), wire: &to_wire(directory) };
-    Some(postcard::to_extend(&whole, row).expect("our records serialize"))
+    Some(postcard::serialize_with_flavor(&whole, row).expect("our records serialize"))
 }
 
 /// Persists the row whenever it changes, until the node stops.

@@ -175,7 +175,9 @@ fn context_to_wire(siblings: &[Sibling]) -> Bytes {
     if ids.is_empty() {
         return Bytes::new();
     }
-    postcard::to_extend(&ids, vec![CONTEXT_VERSION]).expect("operation ids always serialize").into()
+    postcard::serialize_with_flavor(&ids, vec![CONTEXT_VERSION])
+        .expect("operation ids always serialize")
+        .into()
 }
 
 /// Decodes the ids in a context. An empty context has none.
@@ -240,8 +242,9 @@ mod tests {
     #[test]
     fn an_invalid_context_is_rejected() {
         let ids: Vec<_> = siblings(1001).iter().map(|sibling| sibling.id).collect();
-        let too_many = postcard::to_extend(&ids, vec![CONTEXT_VERSION]).unwrap();
-        let part = postcard::to_extend(&vec![ids[0].part(0)], vec![CONTEXT_VERSION]).unwrap();
+        let too_many = postcard::serialize_with_flavor(&ids, vec![CONTEXT_VERSION]).unwrap();
+        let part =
+            postcard::serialize_with_flavor(&vec![ids[0].part(0)], vec![CONTEXT_VERSION]).unwrap();
         let whole = context_to_wire(&siblings(2));
         let longer = [&whole[..], &[0]].concat();
         for wire in [&b"\x02"[..], b"\x01", &too_many, &whole[..whole.len() - 1], &longer, &part] {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use latitude_range::PostcardError;
 use latitude_types::{Error, KeyspaceId, NodeId, OriginTimestamps, RangeId, Reason};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -98,9 +99,9 @@ async fn exchange<T: DeserializeOwned>(
 }
 
 fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("our messages serialize").into()
+    postcard::to_vec(message).expect("our messages serialize").into()
 }
 
-fn malformed(error: postcard::Error) -> Error {
+fn malformed(error: PostcardError) -> Error {
     Error::new(Reason::Malformed, format!("a node has sent an invalid message on folds: {error}"))
 }

@@ -93,7 +93,6 @@ fn a_limited_read_stops_before_it_decodes_too_much() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "it tests the reader itself")]
 fn deltas_and_replaced_rows_count_too() {
     let mut store = Store::new(ValueType::Set);
     let mut deltas = VisibleDeltas::default();
@@ -130,7 +129,6 @@ fn readers_share_a_row_only_if_their_snapshots_have_the_same_one() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "it tests the reader itself")]
 fn a_local_write_removes_the_same_ids_without_a_copy_of_the_set() {
     let (mut store, shared) = (Store::new(ValueType::Set), SharedRows::default());
     store.write("k", add(LARGE));
@@ -162,7 +160,6 @@ fn a_local_write_removes_the_same_ids_without_a_copy_of_the_set() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "it tests the reader itself")]
 fn a_local_write_finds_a_map_full_if_its_row_and_its_deltas_fill_it_together() {
     let put =
         |field: &'static str, len| Op::MapPut { field: field.into(), value: vec![0; len].into() };

@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn similar_marks_with_three_origins_take_under_twenty_bytes() {
         let marks = marks(300, 30);
-        assert!(postcard::to_stdvec(&encode(&marks)).unwrap().len() < 300 * 20);
+        assert!(postcard::to_vec(&encode(&marks)).unwrap().len() < 300 * 20);
         assert_eq!(decode(encode(&marks)), Some(marks));
     }
 

@@ -10,7 +10,7 @@ use latitude_types::{ClusterId, ClusterIdentity, KeySpan, OperationKind, WriteTi
 use super::{KEYSPACE, Log, entry, id, key, operation, put, sweep, time, ttl};
 
 fn hex_of(value: &impl serde::Serialize) -> String {
-    hex::encode(postcard::to_stdvec(value).unwrap())
+    hex::encode(postcard::to_vec(value).unwrap())
 }
 
 #[test]

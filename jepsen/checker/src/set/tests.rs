@@ -43,7 +43,7 @@ fn history(seed: u64, workload: Workload) -> Vec<Operation> {
                             match rng.below(3) {
                                 0 => list.push(rng.below(6) as i64),
                                 1 => drop(list.pop()),
-                                _ => list.truncate(0),
+                                _ => list.clear(),
                             }
                         }
                         *value = if list.is_empty() { Value::Absent } else { Value::List(list) };

@@ -12,8 +12,6 @@
 //!
 //! Exit status: 0 if all checks passed, 1 if one failed, 2 if the arguments are invalid.
 
-#![expect(clippy::print_stdout, reason = "a command-line tool prints its results")]
-
 mod tally;
 
 use std::fs::File;

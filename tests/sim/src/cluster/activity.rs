@@ -50,7 +50,7 @@ mod tests {
             sim.client("node", async move {
                 shared.started();
                 tokio::spawn(async move {
-                    for wait_ms in 1.. {
+                    for wait_ms in 1..u64::MAX {
                         flag.store(true, Ordering::Relaxed);
                         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
                     }

@@ -67,7 +67,7 @@ impl Fault {
             let nodes = script.on(|cluster| nodes_in(cluster, "eu")).await;
             script.on(move |cluster| self.begin(cluster, &nodes)).await;
             if self != Self::Flapping {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             sleep(FLAP_DOWN).await;
             script.on(Cluster::release_all).await;

@@ -36,12 +36,12 @@ impl RetryBudget {
         *since += CREDIT_INTERVAL * credits;
         self.earn(credits);
         let pay = |spent: u32| Some(spent + RETRY_CREDITS).filter(|spent| *spent <= CREDITS_MAX);
-        self.spent.fetch_update(Relaxed, Relaxed, pay).is_ok()
+        self.spent.try_update(Relaxed, Relaxed, pay).is_ok()
     }
 
     fn earn(&self, credits: u32) {
         // A full budget is only read, so that successes do not contend for it.
         let repay = |spent: u32| (spent > 0).then(|| spent.saturating_sub(credits));
-        let _ = self.spent.fetch_update(Relaxed, Relaxed, repay);
+        let _ = self.spent.try_update(Relaxed, Relaxed, repay);
     }
 }

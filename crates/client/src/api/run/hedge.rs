@@ -44,7 +44,7 @@ impl Budget {
         let pay = |reads: u32| {
             reads.checked_sub(READS_PER_HEDGE).filter(|left| *left >= kept * READS_PER_HEDGE)
         };
-        self.0.fetch_update(Relaxed, Relaxed, pay).is_ok()
+        self.0.try_update(Relaxed, Relaxed, pay).is_ok()
     }
 
     /// Hedges would deepen an overload, so a refusal for load forfeits them.

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use latitude_range::{Extension, Refusal, Step, Vote, WriteResult};
+use latitude_range::{Extension, PostcardError, Refusal, Step, Vote, WriteResult};
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, Key, KeyspaceId, Level, NodeId, OperationId,
     RangeId, Reason, RoutingKey, Timestamp,
 };
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -173,20 +173,20 @@ pub(super) async fn send<T: DeserializeOwned>(
 }
 
 /// Serves a message from another node.
-pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
+pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardError> {
     Ok(match postcard::from_bytes(body)? {
         Message::Step(call) => encode(&serve(kv, &call).await),
         Message::StepWithSuffix(mut call, suffix) => {
-            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
             encode(&serve(kv, &call).await)
         }
         Message::StepWithRoom(mut call, suffix, room) => {
-            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
             call.room = room;
             encode(&serve(kv, &call).await)
         }
         Message::StepAfterReads(mut call, suffix, room) => {
-            call.step.read_suffix(&suffix).map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+            call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
             (call.room, call.checks_reads) = (room, true);
             encode(&serve(kv, &call).await)
         }

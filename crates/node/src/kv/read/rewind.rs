@@ -135,7 +135,7 @@ impl Serving<'_> {
         if rows.has_met_finish {
             Box::pin(self.check_open_transactions(moment, &rows.spans, rows.applied)).await;
         }
-        Ok(Some(rows).filter(|_| !moment.needs_cut()))
+        Ok((!moment.needs_cut()).then_some(rows))
     }
 
     /// Prepares the range, unless it is outside the moment's cut.

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use latitude_consensus::TransportError;
 use latitude_consistency::Token;
 use latitude_directory::RangeRecord;
-use latitude_range::{Budget, Change, Since};
+use latitude_range::{Budget, Change, PostcardError, Since};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{MESSAGE_LEN_MAX, ToWire};
 use latitude_types::{
@@ -229,7 +229,7 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
         () = is_lost => return Err(unreachable(format!("{node} is unreachable"))),
     };
     let reply = reply.map_err(|error| unreachable(error.0))?;
-    let malformed = |error: postcard::Error| unreachable(format!("{node}: {error}"));
+    let malformed = |error: PostcardError| unreachable(format!("{node}: {error}"));
     let (polled, rest) =
         postcard::take_from_bytes::<Result<Polled, Error>>(&reply).map_err(malformed)?;
     let (folds, rest) = take_if_present(rest).map_err(malformed)?;
@@ -245,7 +245,9 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
 }
 
 /// Decodes a value that a message may omit at its end.
-fn take_if_present<T: DeserializeOwned + Default>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
+fn take_if_present<T: DeserializeOwned + Default>(
+    bytes: &[u8],
+) -> Result<(T, &[u8]), PostcardError> {
     if bytes.is_empty() { Ok((T::default(), bytes)) } else { postcard::take_from_bytes(bytes) }
 }
 
@@ -254,7 +256,7 @@ pub(super) fn encode(message: &impl Serialize) -> Bytes {
 }
 
 /// Serves a message from another node.
-pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, postcard::Error> {
+pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardError> {
     let (message, rest) = postcard::take_from_bytes(body)?;
     let poll = match message {
         Message::Poll(poll) => {

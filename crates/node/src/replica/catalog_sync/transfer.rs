@@ -175,7 +175,7 @@ impl Fetched {
 }
 
 fn encode(rows: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(rows).expect("directory rows always serialize").into()
+    postcard::to_vec(rows).expect("directory rows always serialize").into()
 }
 
 fn internal(error: impl ToString) -> Error {

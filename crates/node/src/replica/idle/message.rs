@@ -28,7 +28,7 @@ impl Questions {
             (step, leader.term, leader.replica, *index)
         });
         let wire: Wire = (self.time, rows.collect());
-        postcard::to_stdvec(&wire).expect("numbers always serialize").into()
+        postcard::to_vec(&wire).expect("numbers always serialize").into()
     }
 
     pub(super) fn decode(body: &[u8]) -> Option<Self> {

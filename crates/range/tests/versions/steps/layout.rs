@@ -56,7 +56,7 @@ fn the_layout_of_an_early_finish_never_changes() {
 #[test]
 fn the_layouts_of_outcomes_never_change() {
     use Abort::*;
-    let stored = |outcome| postcard::to_stdvec(&WriteResult::Vote(Vote::Decided(outcome))).unwrap();
+    let stored = |outcome| postcard::to_vec(&WriteResult::Vote(Vote::Decided(outcome))).unwrap();
     assert_layout(&stored(committed()), "06 01 00 80808012010100");
     assert_layout(&stored(Outcome::Aborted(Condition(7))), "06 01 01 0007");
     let others = [
@@ -75,7 +75,7 @@ fn the_layouts_of_outcomes_never_change() {
         Overflow(7),
     ];
     assert_layout(
-        &postcard::to_stdvec(&others).unwrap(),
+        &postcard::to_vec(&others).unwrap(),
         "0107 0207 03 04 05 06 07 08 09 0a 0b 0c07 0d07",
     );
 }

@@ -118,7 +118,7 @@ pub(crate) fn on_message(kv: &Kv, body: Bytes) -> BoxFuture<'_, Bytes> {
 }
 
 fn encode(body: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(body).expect("the calls of a cut always serialize").into()
+    postcard::to_vec(body).expect("the calls of a cut always serialize").into()
 }
 
 #[cfg(test)]
