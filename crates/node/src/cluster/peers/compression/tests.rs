@@ -47,7 +47,10 @@ fn a_keyspace_gains_nothing_from_the_data_of_others_even_in_a_reused_stream() {
 #[test]
 fn sections_that_are_damaged_or_need_too_much_memory_are_refused() {
     let zeros = |len| Compressor::for_requests().compress(KeyspaceId(16), &vec![0; len]);
-    let large_window = zstd::stream::encode_all(&[0; 1_000][..], 1).unwrap().into();
+    // A stream of unknown length asks for the full window of its level.
+    let mut stream = zstd::stream::Encoder::new(Vec::new(), 1).unwrap();
+    std::io::Write::write_all(&mut stream, &[0; 1_000]).unwrap();
+    let large_window = stream.finish().unwrap().into();
     for (fault, sections) in [
         ("longer", vec![Section { plain_len: 999, ..zeros(1_000) }]),
         ("much longer", vec![Section { plain_len: 1, ..zeros(1 << 20) }]),
