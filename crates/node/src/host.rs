@@ -12,6 +12,7 @@ pub(crate) mod clock;
 pub(crate) mod config;
 mod cpu;
 pub(crate) mod disk;
+pub(crate) mod distances;
 pub(crate) mod events;
 pub(crate) mod frames;
 pub(crate) mod large_frames;

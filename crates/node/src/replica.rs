@@ -12,6 +12,7 @@ pub(crate) mod catalog_sync;
 pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
 pub(crate) mod distant;
+pub(crate) mod errors;
 mod floors;
 pub(crate) mod gate;
 pub(crate) mod handle;

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::cluster::Cluster;
 use crate::cluster::replica_choice::ReplicaChoice;
 use crate::replica::Replicas;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 /// Marks a forwarded request. Its receiver does not forward it again, so two nodes that each consider the
 /// other the leader cannot loop.

@@ -19,8 +19,8 @@ use crate::admin::forward::{admin_client, at_leader, forwarded};
 use crate::cluster::Cluster;
 use crate::control::members;
 use crate::kv::{Kv, lookup};
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// The timeout of a request that sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -34,7 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// may lose their leader at once.
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
-/// For each range, its lost leader and the time from which the voters take their turns.
+/// For each range, its lost leader and the time from which the voters campaign, one after the other.
 type LostLeaders = BTreeMap<RangeId, (ReplicaId, Instant)>;
 
 /// Detects lost leaders until the node stops.
@@ -61,12 +61,12 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
     }
 }
 
-/// Starts a campaign in each range with a lost leader in which this voter's turn has come.
+/// Starts a campaign in each range with a lost leader in which this voter is next in line.
 fn replace_lost_leaders(replicas: &Replicas, lost: &mut LostLeaders) {
     let Replicas { host, cluster, .. } = replicas;
     let (ranges, now) = (replicas.awake(), Instant::now());
     lost.retain(|range, _| ranges.binary_search_by_key(range, Replica::id).is_ok());
-    let turn =
+    let spacing =
         NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * cluster.peers.round_trip_max();
     for handle in ranges {
         let leader = lost_leader(cluster, &handle).filter(|_| !may_be_leased(cluster, &handle));
@@ -78,7 +78,7 @@ fn replace_lost_leaders(replicas: &Replicas, lost: &mut LostLeaders) {
         if *known != leader {
             (*known, *since) = (leader, now);
         }
-        if place_in_line(cluster, &handle).is_some_and(|place| now >= *since + turn * place) {
+        if place_in_line(cluster, &handle).is_some_and(|place| now >= *since + spacing * place) {
             *since = now + RETRY_AFTER;
             let compares_logs = must_compare_logs(replicas, &handle, leader);
             // A task of its own, so that a comparison delays no suspicion.

@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::hints::{Budget, Due};
 use self::origins::Origins;
 use self::pace::{Pace, Settled};
-use self::turn::expire_in_turn;
+use self::turn::expire_after_locks;
 use super::{Kv, quorum};
 use crate::kv::deadlines::Wait;
 use crate::replica::handle::Replica;
@@ -334,7 +334,7 @@ fn start_waiting(kv: &Kv, handle: &Replica, mut locked: Expire) {
     tasks.spawn("expire locked keys", async move {
         let began = Instant::now();
         let may_go_on = || began.elapsed() < LOCK_WAIT_MAX && may_expire(&kv, &handle);
-        if let Err(error) = expire_in_turn(&kv, &handle, locked, may_go_on).await {
+        if let Err(error) = expire_after_locks(&kv, &handle, locked, may_go_on).await {
             tracing::debug!(range = %handle.id(), %error, "cannot expire locked keys");
         }
     });
@@ -342,7 +342,7 @@ fn start_waiting(kv: &Kv, handle: &Replica, mut locked: Expire) {
 
 /// On the leader: removes those of the keys that are due. First waits for the transactions that have locked them.
 pub(super) async fn expire(kv: &Kv, handle: &Replica, keys: Vec<Key>) -> Result<(), Error> {
-    expire_in_turn(kv, handle, Expire { keys, replaced: Vec::new() }, || true).await
+    expire_after_locks(kv, handle, Expire { keys, replaced: Vec::new() }, || true).await
 }
 
 /// Queues the entry at once. The result resolves when it is applied.

@@ -41,8 +41,8 @@ use crate::kv::serve::{Answer, Serving};
 use crate::kv::sessions::admit_session;
 use crate::kv::write_ids::own_id;
 use crate::kv::{at_moment, get_many, lookup, overflow, quorum};
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// How long a request waits on a follower for an election to end.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);

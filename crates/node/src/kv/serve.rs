@@ -23,8 +23,8 @@ use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::read::locks::Extent;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// How long a replica waits for missing data.
 const SHORT_WAIT: Wait = Wait { fixed: Duration::from_millis(400), round_trips: 4 };

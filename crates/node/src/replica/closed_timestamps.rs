@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 use self::stored::StoredClosed;
 use super::Replicas;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 use crate::replica::single_flight::SingleFlight;
 
 /// How often closed timestamps in use are refreshed.

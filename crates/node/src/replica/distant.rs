@@ -18,9 +18,7 @@ use super::Replicas;
 use super::closed_timestamps::close_here;
 use super::handle::Replica;
 use crate::cluster::Cluster;
-
-/// The shortest round trip to a distant node.
-const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
+use crate::host::distances::DISTANT;
 
 /// The facts that decide whether this node and a peer use offers.
 #[derive(Clone, Copy)]
@@ -32,7 +30,7 @@ struct Pair {
 
 impl Pair {
     fn uses_offers(self) -> bool {
-        let is_distant = self.round_trip >= ROUND_TRIP_MIN && !self.shares_region;
+        let is_distant = self.round_trip >= DISTANT && !self.shares_region;
         is_distant && !self.uses_leases
     }
 }
@@ -52,7 +50,7 @@ impl Replica {
     /// The leader's node, if it is reachable and this replica completes its quorum.
     pub(crate) fn distant_leader(&self, cluster: &Cluster) -> Option<NodeId> {
         // In one data centre, this check is the only cost.
-        if cluster.peers.round_trip_max() < ROUND_TRIP_MIN || self.id() == RangeId::META {
+        if cluster.peers.round_trip_max() < DISTANT || self.id() == RangeId::META {
             return None;
         }
         let leader = self.group.leadership().leader?.node;
@@ -132,9 +130,9 @@ mod tests {
 
     #[test]
     fn only_distant_regions_without_leases_use_offers() {
-        let distant = Pair { round_trip: ROUND_TRIP_MIN, shares_region: false, uses_leases: false };
+        let distant = Pair { round_trip: DISTANT, shares_region: false, uses_leases: false };
         assert!(distant.uses_offers());
-        assert!(!Pair { round_trip: ROUND_TRIP_MIN / 2, ..distant }.uses_offers());
+        assert!(!Pair { round_trip: DISTANT / 2, ..distant }.uses_offers());
         assert!(!Pair { shares_region: true, ..distant }.uses_offers());
         assert!(!Pair { uses_leases: true, ..distant }.uses_offers());
     }

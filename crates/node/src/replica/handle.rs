@@ -18,10 +18,11 @@ use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
 use crate::host::stages::Stage;
 use crate::replica::closed_timestamps::ClosedTimestamps;
+use crate::replica::errors::not_leader;
 use crate::replica::gate::{Gate, Tenure};
 use crate::replica::idle::Inquiry;
 use crate::replica::lock_queue::LockQueue;
-use crate::replica::proposer::{Proposer, not_leader};
+use crate::replica::proposer::Proposer;
 use crate::replica::single_flight::SingleFlight;
 
 /// One replica of this node. Cheap to clone.

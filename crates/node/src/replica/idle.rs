@@ -53,7 +53,7 @@ struct Asked {
 
 /// The periodic job that closes a timestamp in the replicas that are behind the newest commit.
 pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
-    let mut turns = Turns::default();
+    let mut rotation = Rotation::default();
     // The target and the count of opened replicas, when no replica was behind.
     let mut finished = None;
     move || {
@@ -69,7 +69,7 @@ pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
         }
         let mut is_any_behind = false;
         awake.retain(|handle| handle.closed_timestamps.was_read_recently());
-        let due = turns.next(awake, replicas.all(), Replica::id, |handle| {
+        let due = rotation.next(awake, replicas.all(), Replica::id, |handle| {
             let is_behind = handle.id() != RangeId::META && is_behind(handle, target);
             is_any_behind |= is_behind;
             is_behind && handle.inquiry.lock().in_flight < target
@@ -100,14 +100,14 @@ fn is_behind(handle: &Replica, target: Timestamp) -> bool {
     complete < CommitTimestamp { time: target, node: NodeId(u32::MAX) }
 }
 
-/// The last ranges that have had their turn.
+/// The last ranges that were visited.
 #[derive(Default)]
-struct Turns {
+struct Rotation {
     read: RangeId,
     unread: RangeId,
 }
 
-impl Turns {
+impl Rotation {
     /// Chooses the due replicas of one pass. All three lists are ordered by range.
     fn next<T>(
         &mut self,
@@ -116,10 +116,10 @@ impl Turns {
         id: impl Fn(&T) -> RangeId + Copy,
         mut is_due: impl FnMut(&T) -> bool,
     ) -> Vec<T> {
-        let mut due = in_turn(read, &mut self.read, RANGES_MAX - UNREAD_MAX, id, &mut is_due);
+        let mut due = next_after(read, &mut self.read, RANGES_MAX - UNREAD_MAX, id, &mut is_due);
         due.sort_by_key(id);
         let is_left = |item: &T| due.binary_search_by_key(&id(item), id).is_err() && is_due(item);
-        let unread = in_turn(all, &mut self.unread, UNREAD_MAX, id, is_left);
+        let unread = next_after(all, &mut self.unread, UNREAD_MAX, id, is_left);
         due.extend(unread);
         due.sort_by_key(id);
         due
@@ -127,7 +127,7 @@ impl Turns {
 }
 
 /// Takes the first due items after the range `last`, wrapping around, and advances `last`.
-fn in_turn<T>(
+fn next_after<T>(
     mut items: Vec<T>,
     last: &mut RangeId,
     count_max: usize,
@@ -250,9 +250,9 @@ mod tests {
 
     /// The passes in which all ranges get a turn, if they stay due and the first ones were read.
     fn passes(read: u64, count: u64) -> Vec<Vec<RangeId>> {
-        let (mut turns, mut passes) = (Turns::default(), Vec::<Vec<RangeId>>::new());
+        let (mut rotation, mut passes) = (Rotation::default(), Vec::<Vec<RangeId>>::new());
         while BTreeSet::from_iter(passes.concat()).len() < count as usize {
-            passes.push(turns.next(ranges(read), ranges(count), |range| *range, |_| true));
+            passes.push(rotation.next(ranges(read), ranges(count), |range| *range, |_| true));
         }
         assert!(passes.iter().all(|due| due.is_sorted_by(|one, next| one < next)));
         passes
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn ranges_that_are_not_due_take_no_turn() {
         let is_due = |range: &RangeId| range.0.is_multiple_of(500);
-        let due = Turns::default().next(Vec::new(), ranges(1_000), |range| *range, is_due);
+        let due = Rotation::default().next(Vec::new(), ranges(1_000), |range| *range, is_due);
         assert_eq!(due, [RangeId(500), RangeId(1_000)]);
     }
 }

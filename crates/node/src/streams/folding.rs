@@ -36,8 +36,8 @@ use super::thin::STREAMED_WITHIN;
 use super::{State, Streams};
 use crate::cluster::Cluster;
 use crate::replica::Replicas;
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// The batching delay between a change of the streams and the next fold.
 const GATHER: Duration = Duration::from_millis(5);

@@ -14,12 +14,11 @@ use crate::cluster::Cluster;
 use crate::control::loads::Loads;
 use crate::control::planner::view::FOLLOW_LOAD;
 use crate::control::records::node_info;
+use crate::host::distances::NEAR;
 use crate::kv::Kv;
 
 /// The pause between two checks of node liveness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// If all nodes are nearer than this, no region is central, so their round trips are not collected.
-const DISTANCE_MIN: Duration = Duration::from_millis(5);
 
 /// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
 pub(super) async fn place_on_live(
@@ -67,7 +66,8 @@ pub(super) async fn lead_from_best_region(kv: &Kv, prefer: &str, placed: &mut [R
         return;
     }
     let mut round_trips = RoundTrips::default();
-    if !clients.contains(&prefer) && cluster.peers.distance_max() >= DISTANCE_MIN {
+    // Among near nodes, no region is central.
+    if !clients.contains(&prefer) && cluster.peers.distance_max() >= NEAR {
         // A silent node must not delay the keyspace. The rebalancer then moves its leaders later.
         let loads = timeout(POLL_INTERVAL + 2 * cluster.peers.round_trip_max(), Loads::collect(kv));
         round_trips = loads.await.unwrap_or_default().round_trips(&directory);

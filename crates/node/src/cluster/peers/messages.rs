@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::link::Lane;
 use super::ping::{Padded, Ping, Pong, Suspects};
 use super::{Peers, STORE_REMOVED};
-use crate::host::frames::gather::NEAR;
+use crate::host::distances::NEAR;
 
 impl Peers {
     /// Pings a node, and records its round trip, its clock offset and the peers that it suspects.

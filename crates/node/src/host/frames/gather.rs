@@ -15,14 +15,14 @@ use latitude_rpc::pb::peer::Class;
 use latitude_types::RangeId;
 use tokio::time::Instant;
 
+use crate::host::distances::NEAR;
+
 /// A stream is shared when this many ranges have requests in flight at once.
 const SHARED_BY: u32 = 4;
 /// It stays shared for this many further requests, because each frame of replies may empty it.
 const SHARED_FOR: u32 = 32;
 /// A frame is held for at most this long after the previous one.
 const HOLD_MAX: Duration = Duration::from_millis(2);
-/// The longest round trip over which frames are held. Over longer ones, every frame would wait for [`HOLD_MAX`].
-pub(crate) const NEAR: Duration = Duration::from_millis(5);
 /// A frame of this size gains nothing from more messages.
 const LARGE: usize = 256 << 10;
 /// A frame with fewer replies to a client is small.

@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::delivery::deliver;
 use super::message::{Call, Served, Voted};
 use super::part::Part;
+use crate::host::distances::SAME_SITE;
 use crate::kv::Kv;
 use crate::kv::serve::Serving;
 use crate::replica::lock_queue::Stage;
-use crate::replica::proposer::{NEAR, Written};
+use crate::replica::proposer::Written;
 
 /// The coordinator's wait for the last vote. Without contention, that vote often saves the message.
 pub(super) const LAST_VOTE_WAIT: Duration = Duration::from_millis(10);
@@ -39,7 +40,7 @@ pub(super) struct EarlyFinish {
 
 /// Whether coordinators send early Finishes. At one site, a late vote indicates load, which they would increase.
 pub(super) fn is_enabled(kv: &Kv) -> bool {
-    kv.cluster.peers.distance_max() >= NEAR
+    kv.cluster.peers.distance_max() >= SAME_SITE
 }
 
 /// The highest vote, if exactly one vote is missing and all others are a yes.

@@ -79,11 +79,11 @@ impl Serving<'_> {
             self.add_deltas_of_keys(&mut operation.must_fold);
             tokio::select! {
                 biased;
-                written = queued.prepare_in_turn(operation, walk, call.header.clock) => written?,
+                written = queued.prepare_after_locks(operation, walk, call.header.clock) => written?,
                 never = self.vote_no_if_stalled(call, prepare) => match never {},
             }
         } else {
-            queued.write_in_turn(operation, walk).await?
+            queued.write_after_locks(operation, walk).await?
         };
         // A stored outcome has no dependencies. The current rows include them, unless they were overwritten.
         let reply = &mut written.reply;

@@ -14,15 +14,15 @@ use tokio::time::sleep;
 use super::append;
 use crate::kv::Kv;
 use crate::replica::closed_timestamps::gone;
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// How often a waiting expiry checks that it may go on.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// On the leader: removes those of the keys that are due, each as soon as it is unlocked. Leaves the remaining keys once
 /// `may_go_on` is false.
-pub(super) async fn expire_in_turn(
+pub(super) async fn expire_after_locks(
     kv: &Kv,
     handle: &Replica,
     Expire { keys, replaced }: Expire,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::ReadEvidence;
 use crate::kv::deadlines::Wait;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 use crate::streams::{Missing, requests};
 
 /// A follower lags if it needs longer than this to reach a closed timestamp.

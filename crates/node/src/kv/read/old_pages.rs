@@ -29,8 +29,8 @@ use crate::kv::request::{Operation, Request, Scan};
 use crate::kv::serve::{Serving, internal};
 use crate::kv::{Kv, expiry, meters, quorum};
 use crate::replica::closed_timestamps::gone;
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::not_leader;
 
 /// The size limit of a reply. It leaves room for the rest of a frame.
 const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);

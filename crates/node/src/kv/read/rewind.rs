@@ -36,7 +36,7 @@ use crate::kv::request::Operation;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{expiry, quorum, values};
 use crate::replica::closed_timestamps::gone;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 /// The rows of one snapshot at a moment.
 struct Rows {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::ReadEvidence;
 use crate::kv::disk::Pass;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 /// The pause before retrying a leader that could not close a timestamp.
 const PAUSE: Duration = Duration::from_millis(20);

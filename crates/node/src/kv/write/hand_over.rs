@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::kv::serve::Serving;
 use crate::replica::candidates;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 /// How often a waiting write wakes the balancer, because a voter may first have to catch up.
 const WAKE_EVERY: Duration = Duration::from_millis(50);

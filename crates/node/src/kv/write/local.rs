@@ -6,13 +6,14 @@ pub(super) mod order;
 use std::time::Duration;
 
 use latitude_consensus::Summary;
+use latitude_consistency::Token;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Listing, Op, Origin, OriginState, ValueRow, ValueType, WriteResult};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
-    Reason, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, NodeId, OperationId,
+    OperationKind, Reason, Timestamp, WriteTime,
 };
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::kv::read::view::{Target, Unit, View};
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::{expiry, overflow};
-use crate::streams::Draft;
+use crate::streams::{Accepted as Taken, Draft};
 
 /// The most ids that a local write may remove. The write must fit in one message, at about 30 bytes per id.
 const REMOVED_IDS_MAX: usize = 100_000;
@@ -70,124 +71,160 @@ impl Found {
 impl Serving<'_> {
     /// Accepts the write. `existed` is the report of an edit, and otherwise empty.
     pub(crate) async fn local_write(&self, existed: &[bool]) -> Result<Answer, Error> {
-        let Self { kv, handle, request, .. } = *self;
+        let Self { kv, request, .. } = *self;
         let write = self.accept_write(OperationKind::Local).await?;
         let Accepted { key, op, context, id: WriteId { id, .. }, .. } = write;
         let origin = self.own_origin(self.short_deadline()).await?;
-        // Advance the clock, so that the origin timestamp is above the write's birth and the origin's
-        // admission.
-
+        // The origin timestamp must be above the write's birth and the origin's admission.
         let admitted = async {
             kv.host.clock.admit(write.latest_birth()).await?;
             kv.host.clock.merge(origin.admitted.time).await
         };
         with_deadline(self.give_up_at(), admitted).await?;
-        let is_causal = request.plan.level == Level::Causal;
-        if is_causal {
-            // The write's dependencies must be here first, or local reads of the write would block (pitfall
-            // B12).
-            self.wait_for_deps().await?;
-        } else if self.removes_local_state(op, !context.is_empty())
-            || Check::of(request) == Check::Row && !request.id_replaceable
-        {
-            // An eventual write has no dependencies, but it must remove or follow its session's earlier writes
-            // (docs/spec.md, session rule 4).
-            self.wait_for_own_writes().await?;
-        }
-        let covers_session = is_causal || self.wants_full_receipt() && self.deps_are_met();
-        let Found { epoch, base, relies_on, in_base, current_version, listing, .. } =
-            self.find(key, op, context, &id).await?;
-        if let Some(entry) = relies_on {
-            // The origin timestamp must be above that entry (INV-2).
+        let covers_session = self.wait_for_session(op, !context.is_empty()).await?;
+
+        let mut found = self.find(key, op, context, &id).await?;
+        if let Some(entry) = found.relies_on {
+            // It must be above that entry too (INV-2).
             with_deadline(self.give_up_at(), kv.host.clock.merge(entry.time)).await?;
         }
-        let draft = Draft {
-            range: handle.id(),
-            admitted: origin.admitted,
-            keyspace: handle.record.keyspace,
-            key: key.clone(),
-            op: op.clone(),
-            id,
-            level: request.plan.level,
-            removed_ids: listing.ids,
-            extensions: request.operation.extensions(),
-            deps: if is_causal {
-                self.causal_deps(epoch, relies_on)
-            } else {
-                Dependencies::default()
-            },
-        };
-        if id.expires_at() < kv.host.clock.hybrid().peek() {
-            return Err(latitude_range::Refusal::IdExpired.into_error());
-        }
+        let draft = self.draft(&write, origin.admitted, &mut found)?;
         if request.ack_replicas > 1 {
             kv.streams.mark_awaited();
         }
-        let taken = match in_base {
+        let taken = match found.in_base {
             // Folded already: every node with the base has it.
             true => None,
             // Boxed, so that this rare path does not enlarge the future of every command.
             false if self.needs_room() => Some(Box::pin(self.write_if_room(draft)).await?),
             false => Some(kv.streams.write(draft, request.deadline).await?),
         };
-        let durable_on = match taken {
-            Some(taken) => {
-                let (node, origin_ts) = taken.delta;
-                let holders =
-                    || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, origin_ts);
-                self.wait_for_acks(holders).await?
-            }
-            // Every node that has applied the log as far as this one has the write.
-            None => self.wait_for_acks(|| kv.streams.nodes_applied(handle.id(), base)).await?,
-        };
+        let durable_on = self.wait_for_acks(|| self.holders(key, taken, found.base)).await?;
+
         let version = WriteTime::of_local_write(&id);
-        let duplicate = taken.is_none_or(|taken| taken.duplicate);
-        let mut receipt = self.receipt();
-        receipt.version = Some(version.to_wire());
-        receipt.superseded = listing.is_superseded;
-        if self.wants_full_receipt() {
-            receipt.set_proof(v1::Proof::Durable);
-            receipt.superseded |= current_version.is_some_and(|other| other > version);
-            receipt.set_duplicate(match duplicate {
-                true => v1::Duplicate::Yes,
-                // The base keeps only the winning write of a register. A remove may have a copy at another origin.
-                false if receipt.superseded => v1::Duplicate::Unknown,
-                false => v1::Duplicate::No,
-            });
-            receipt.retry_safe = request.id.is_some();
-            receipt.durable_on = durable_on.into_iter().map(|node| node.0).collect();
-            receipt.covers_session = covers_session;
-            receipt.server_us = self.started.elapsed().as_micros() as u64;
-            receipt.as_of = taken.map_or(base.time, |taken| taken.delta.1).0;
-        }
-        let session = self.session().map(|mut session| {
-            match taken {
-                Some(taken) => {
-                    let (origin_node, origin_ts) = taken.delta;
-                    session.observe_own_write(origin_node, origin_ts);
-                    // A node that has applied the admission knows this origin.
-                    session.observe_entry(handle.id(), epoch, taken.admitted);
-                    // An eventual delta must not delay its stream, so only the session gets this dependency.
-                    if let Some(entry) = relies_on.filter(|_| !is_causal) {
-                        session.observe_entry(handle.id(), epoch, entry);
-                        if taken.removes_less {
-                            // The first copy may rely on any entry below its origin timestamp.
-                            let bound = CommitTimestamp { time: origin_ts, node: origin_node };
-                            session.observe_deps(&self.floor_over(key, bound));
-                        }
-                    }
-                }
-                None => session.observe_entry(handle.id(), epoch, base),
-            }
-            session
-        });
+        let receipt = self.local_receipt(version, &found, taken, durable_on, covers_session);
+        let session = self.session().map(|session| self.after_write(session, key, &found, taken));
         // A retry may have read the effect of its first copy, so its report is unknown.
-        let done = match existed.is_empty() || duplicate {
+        let done = match existed.is_empty() || taken.is_none_or(|taken| taken.duplicate) {
             true => WriteResult::Written { version },
             false => WriteResult::Edited { version, existed: existed.to_vec() },
         };
         let result = result_of(op, &done, Duration::ZERO);
         Ok(Answer { result, receipt, session, extent: None, moment: None })
+    }
+
+    /// Waits until the replica has what the write needs of its session. Returns whether it has all dependencies.
+    async fn wait_for_session(&self, op: &Op, has_context: bool) -> Result<bool, Error> {
+        let request = self.request;
+        if request.plan.level == Level::Causal {
+            // Local reads of the write would block without its dependencies (pitfall B12).
+            return self.wait_for_deps().await.map(|_| true);
+        }
+        // An eventual write has no dependencies, but it must remove or follow its session's earlier writes
+        // (docs/spec.md, session rule 4).
+        if self.removes_local_state(op, has_context)
+            || Check::of(request) == Check::Row && !request.id_replaceable
+        {
+            self.wait_for_own_writes().await?;
+        }
+        Ok(self.wants_full_receipt() && self.deps_are_met())
+    }
+
+    /// Builds the delta, which takes the ids that were found.
+    fn draft(
+        &self,
+        write: &Accepted<'_>,
+        admitted: CommitTimestamp,
+        found: &mut Found,
+    ) -> Result<Draft, Error> {
+        let Self { kv, handle, request, .. } = *self;
+        if write.id.id.expires_at() < kv.host.clock.hybrid().peek() {
+            return Err(latitude_range::Refusal::IdExpired.into_error());
+        }
+        Ok(Draft {
+            range: handle.id(),
+            admitted,
+            keyspace: handle.record.keyspace,
+            key: write.key.clone(),
+            op: write.op.clone(),
+            id: write.id.id,
+            level: request.plan.level,
+            removed_ids: std::mem::take(&mut found.listing.ids),
+            extensions: request.operation.extensions(),
+            deps: match request.plan.level {
+                Level::Causal => self.causal_deps(found.epoch, found.relies_on),
+                _ => Dependencies::default(),
+            },
+        })
+    }
+
+    /// The nodes that have the write. Without a delta, those are all that have applied the log as far as this one.
+    fn holders(&self, key: &Key, taken: Option<Taken>, base: CommitTimestamp) -> Vec<NodeId> {
+        let Self { kv, handle, .. } = *self;
+        match taken.map(|taken| taken.delta) {
+            Some((node, origin_ts)) => {
+                kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, origin_ts)
+            }
+            None => kv.streams.nodes_applied(handle.id(), base),
+        }
+    }
+
+    fn local_receipt(
+        &self,
+        version: WriteTime,
+        found: &Found,
+        taken: Option<Taken>,
+        durable_on: Vec<NodeId>,
+        covers_session: bool,
+    ) -> v1::Receipt {
+        let mut receipt = self.receipt();
+        receipt.version = Some(version.to_wire());
+        receipt.superseded = found.listing.is_superseded;
+        if self.wants_full_receipt() {
+            receipt.set_proof(v1::Proof::Durable);
+            receipt.superseded |= found.current_version.is_some_and(|other| other > version);
+            receipt.set_duplicate(match taken.is_none_or(|taken| taken.duplicate) {
+                true => v1::Duplicate::Yes,
+                // The base keeps only the winning write of a register. A remove may have a copy at another origin.
+                false if receipt.superseded => v1::Duplicate::Unknown,
+                false => v1::Duplicate::No,
+            });
+            receipt.retry_safe = self.request.id.is_some();
+            receipt.durable_on = durable_on.into_iter().map(|node| node.0).collect();
+            receipt.covers_session = covers_session;
+            receipt.server_us = self.started.elapsed().as_micros() as u64;
+            receipt.as_of = taken.map_or(found.base.time, |taken| taken.delta.1).0;
+        }
+        receipt
+    }
+
+    /// Adds the write, and the entries that it relies on, to its session.
+    fn after_write(
+        &self,
+        mut session: Token,
+        key: &Key,
+        found: &Found,
+        taken: Option<Taken>,
+    ) -> Token {
+        let (handle, epoch) = (self.handle, found.epoch);
+        let Some(taken) = taken else {
+            session.observe_entry(handle.id(), epoch, found.base);
+            return session;
+        };
+        let (origin_node, origin_ts) = taken.delta;
+        session.observe_own_write(origin_node, origin_ts);
+        // A node that has applied the admission knows this origin.
+        session.observe_entry(handle.id(), epoch, taken.admitted);
+        // An eventual delta must not delay its stream, so only the session gets this dependency.
+        if let Some(entry) = found.relies_on.filter(|_| self.request.plan.level != Level::Causal) {
+            session.observe_entry(handle.id(), epoch, entry);
+            if taken.removes_less {
+                // The first copy may rely on any entry below its origin timestamp.
+                let bound = CommitTimestamp { time: origin_ts, node: origin_node };
+                session.observe_deps(&self.floor_over(key, bound));
+            }
+        }
+        session
     }
 
     /// A dependency on the entries up to `bound` in whichever range has the key. An entry of this range would not do:

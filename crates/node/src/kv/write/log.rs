@@ -21,8 +21,9 @@ use crate::host::clock::with_deadline;
 use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
+use crate::replica::errors::not_leader;
 use crate::replica::handle::Replica;
-use crate::replica::proposer::{Attempt, Walk, Written, not_leader};
+use crate::replica::proposer::{Attempt, Walk, Written};
 
 /// The most results stored for one client. They are rewritten with every entry that contains a write of that
 /// client.
@@ -71,7 +72,7 @@ impl Serving<'_> {
         let written = loop {
             if meets_locks {
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                break Box::pin(self.write_in_turn(operation(), None)).await?;
+                break Box::pin(self.write_after_locks(operation(), None)).await?;
             }
             let written = if self.needs_room() {
                 Box::pin(self.propose_if_room(operation(), None)).await?

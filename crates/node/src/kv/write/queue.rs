@@ -36,7 +36,7 @@ const FOLD_TIMEOUT: Duration = Duration::from_millis(100);
 const FOLD_TIMEOUTS_MAX: u32 = 8;
 
 /// The next action of a write in the queue. A write that must fail gets an error instead.
-enum Turn {
+enum Next {
     /// Nothing blocks it, and its folds are queued.
     Proceed,
     /// It passes all locks, because its vote is already certain.
@@ -67,7 +67,7 @@ impl Serving<'_> {
     }
 
     /// Proposes a write that takes no lock. After a timeout, its retry keeps its place.
-    pub(crate) async fn write_in_turn(
+    pub(crate) async fn write_after_locks(
         &self,
         operation: Operation,
         walk: Option<Arc<Walk>>,
@@ -75,13 +75,13 @@ impl Serving<'_> {
         let (id, arrivals) = (operation.id, &self.kv.lock_arrivals);
         let arrival = arrivals.lock().first(id, self.kv.host.clock.estimate());
         let written =
-            self.propose_in_turn(operation, walk, Rank { arrival, takes_locks: false }).await?;
+            self.propose_after_locks(operation, walk, Rank { arrival, takes_locks: false }).await?;
         arrivals.lock().passed(&id);
         Ok(written)
     }
 
     /// Proposes the Prepare of a transaction that has arrived at its coordinator at this time.
-    pub(crate) async fn prepare_in_turn(
+    pub(crate) async fn prepare_after_locks(
         &self,
         operation: Operation,
         walk: Option<Arc<Walk>>,
@@ -89,11 +89,11 @@ impl Serving<'_> {
     ) -> Result<Written, Error> {
         let locks = Arc::clone(&self.handle.group.locks().borrow());
         self.handle.lock_queue.forget_ended(&locks);
-        self.propose_in_turn(operation, walk, Rank { arrival, takes_locks: true }).await
+        self.propose_after_locks(operation, walk, Rank { arrival, takes_locks: true }).await
     }
 
     /// Proposes an operation after its folds, once no lock is in its way.
-    async fn propose_in_turn(
+    async fn propose_after_locks(
         &self,
         operation: Operation,
         walk: Option<Arc<Walk>>,
@@ -107,7 +107,7 @@ impl Serving<'_> {
             let mut entered = self.handle.lock_queue.enter(operation.id, &accesses, rank);
             // After a refusal, the old place has kept younger writes back until here.
             drop(place.take());
-            self.wait_for_turn(&mut entered, &operation, until).await?;
+            self.wait_in_queue(&mut entered, &operation, until).await?;
             let mut proposal = pin!(self.propose_after_walk(operation.clone(), walk.clone()));
             // The first poll queues the proposal, ahead of the writes that wait for this place.
             let polled = futures::poll!(&mut proposal);
@@ -137,7 +137,7 @@ impl Serving<'_> {
     }
 
     /// Waits until nothing blocks the operation, and its folds are queued.
-    async fn wait_for_turn(
+    async fn wait_in_queue(
         &self,
         place: &mut Place<'_>,
         operation: &Operation,
@@ -149,13 +149,13 @@ impl Serving<'_> {
         loop {
             let locks = Arc::clone(&applied.borrow_and_update());
             place.stage.mark_unchanged();
-            match self.choose_turn(place, operation, &locks, &progress, until)? {
-                Turn::Proceed => return Ok(()),
-                Turn::SkipQueue => {
+            match self.next_action(place, operation, &locks, &progress, until)? {
+                Next::Proceed => return Ok(()),
+                Next::SkipQueue => {
                     place.set_stage(Stage::Voted);
                     return Ok(());
                 }
-                Turn::Fold => {
+                Next::Fold => {
                     let fold = kv.streams.propose_fold(handle.id(), operation.must_fold.clone());
                     match timeout_at(until.min(Instant::now() + FOLD_TIMEOUT), fold).await {
                         Ok(Ok(())) => progress.is_fold_queued = true,
@@ -163,7 +163,7 @@ impl Serving<'_> {
                         Err(_) => progress.fold_timeouts += 1,
                     }
                 }
-                Turn::Wait(blocker) => {
+                Next::Wait(blocker) => {
                     progress.is_fold_queued = false;
                     if !std::mem::replace(&mut progress.has_waited, true) {
                         kv.host.metrics.lock_waits.inc();
@@ -184,21 +184,21 @@ impl Serving<'_> {
     }
 
     /// Chooses between proceeding, folding, waiting and failing.
-    fn choose_turn(
+    fn next_action(
         &self,
         place: &Place<'_>,
         operation: &Operation,
         locks: &Locks,
         progress: &Progress,
         until: Instant,
-    ) -> Result<Turn, Error> {
+    ) -> Result<Next, Error> {
         let Operation { id, must_fold, .. } = operation;
         self.attempt(*id)?;
         if let Some(error) = self.missing_quorum() {
             return Err(error);
         }
         if locks.record(id).is_some() || *place.stage.borrow() == Stage::Voted {
-            return Ok(Turn::SkipQueue);
+            return Ok(Next::SkipQueue);
         }
         let is_folded = has_folded(&self.handle.group.origins().borrow(), must_fold);
         let blocker = match place.blocker(locks) {
@@ -208,21 +208,21 @@ impl Serving<'_> {
         let is_contended = progress.has_waited || blocker.is_some();
         if is_contended && is_folded && operation.is_step() && self.has_outdated_condition() {
             // The range will vote no. Until then, the transaction keeps its locks in other ranges.
-            return Ok(Turn::SkipQueue);
+            return Ok(Next::SkipQueue);
         }
         let is_late = || Instant::now() >= until;
         match blocker {
-            None if is_folded || progress.is_fold_queued => Ok(Turn::Proceed),
+            None if is_folded || progress.is_fold_queued => Ok(Next::Proceed),
             None if progress.fold_timeouts == FOLD_TIMEOUTS_MAX || is_late() => {
                 Err(self.not_folded_error(must_fold))
             }
-            None => Ok(Turn::Fold),
+            None => Ok(Next::Fold),
             Some(_) if is_late() => {
                 let error = self.lock_timeout(until);
                 let message = self.explain_stopped_fold(must_fold).unwrap_or(error.message);
                 Err(Error { message, ..error })
             }
-            Some(blocker) => Ok(Turn::Wait(blocker)),
+            Some(blocker) => Ok(Next::Wait(blocker)),
         }
     }
 

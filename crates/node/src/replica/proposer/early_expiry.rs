@@ -25,7 +25,7 @@ use latitude_types::{
     OriginTimestamps, RangeId, Reason, Timestamp,
 };
 
-use super::OPERATIONS_MAX;
+use super::batch::OPERATIONS_MAX;
 use crate::host::Host;
 
 /// The pause before a client retries an entry whose locks could not be renewed.

@@ -17,7 +17,7 @@ use super::confirm::{Standing, leader_of, standing};
 use super::{is_in, regions_of};
 use crate::kv::read::entries::behind;
 use crate::kv::serve::Serving;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 impl Serving<'_> {
     /// Returns the range's leader if the range is outside the moment's cut.

@@ -21,7 +21,7 @@ use crate::kv::Kv;
 use crate::kv::deadlines::Wait;
 use crate::replica::closed_timestamps::gone;
 use crate::replica::distant;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 /// How long a cut waits for the confirmations that it requests in advance.
 const IN_ADVANCE: Wait = Wait { fixed: Duration::from_millis(100), round_trips: 3 };

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::confirm;
 use super::message::{self, Call, Resumed, Take, Taken};
+use crate::host::distances::NEAR;
 use crate::kv::Kv;
 
 /// A pause lasts at most this many round trips between its nodes, but it may always last [`LIMIT_MIN`].
@@ -27,8 +28,6 @@ const LIMIT_ROUND_TRIPS: u32 = 3;
 const LIMIT_MIN: Duration = Duration::from_millis(2);
 /// Retries raise the limit up to this.
 const LIMIT_MAX: Duration = Duration::from_secs(1);
-/// Nodes that are further apart first try without a pause, which succeeds if they have nothing to propose.
-const FAR_APART: Duration = Duration::from_millis(5);
 /// How long a queue keeps a raised limit, and how long it exists without a read.
 const MEMORY: Duration = Duration::from_secs(10);
 /// After a pause that has held a proposal, the nodes propose for this many times as long.
@@ -99,6 +98,7 @@ async fn run(kv: Kv, members: BTreeSet<NodeId>, mut waiting: mpsc::UnboundedRece
         let usual = usual_limit(&kv, &members);
         let limit = match raised {
             Some((_, limit)) => limit.max(usual),
+            // Without a pause, a cut succeeds if the nodes have nothing to propose.
             None if are_far_apart(&kv, &members) => Duration::ZERO,
             None => usual,
         };
@@ -223,5 +223,5 @@ fn usual_limit(kv: &Kv, members: &BTreeSet<NodeId>) -> Duration {
 }
 
 fn are_far_apart(kv: &Kv, members: &BTreeSet<NodeId>) -> bool {
-    members.iter().any(|node| kv.cluster.peers.state(*node).distance.get() > Some(FAR_APART))
+    members.iter().any(|node| kv.cluster.peers.state(*node).distance.get() > Some(NEAR))
 }

@@ -15,7 +15,7 @@ use super::confirm::{Standing, leader_of, standing};
 use super::message::{Take, Taken};
 use super::{AHEAD_MAX, is_enabled, request};
 use crate::kv::Kv;
-use crate::replica::proposer::not_leader;
+use crate::replica::errors::not_leader;
 
 const PAUSE: Duration = Duration::from_millis(50);
 
