@@ -38,3 +38,9 @@ pub(crate) fn give_up_at(cluster: &Cluster, deadline: Instant, started: Instant)
     let round_trip = cluster.peers.round_trip_max().max(Duration::from_millis(5));
     deadline - round_trip.min(whole / 4)
 }
+
+/// The time at which a write leaves all its queues. The rest is for the write itself, because a timeout there would leave
+/// its outcome unknown.
+pub(crate) fn end_of_queueing(started: Instant, give_up: Instant) -> Instant {
+    started + give_up.saturating_duration_since(started) * 3 / 4
+}

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::Kv;
 use crate::cluster::Cluster;
 use crate::host::stages;
-use crate::kv::deadlines::{Wait, give_up_at};
+use crate::kv::deadlines::{Wait, end_of_queueing, give_up_at};
 use crate::kv::read::locks::Extent;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
@@ -138,6 +138,11 @@ impl Serving<'_> {
     /// The time at which to stop waiting. See [`give_up_at`].
     pub(super) fn give_up_at(&self) -> Instant {
         give_up_at(&self.kv.cluster, self.request.deadline, self.started)
+    }
+
+    /// The one deadline for all queues of a write. See [`end_of_queueing`].
+    pub(super) fn end_of_queueing(&self) -> Instant {
+        end_of_queueing(self.started, self.give_up_at())
     }
 
     /// The time until which a replica waits for missing data. It then returns an error, and the client can

@@ -54,6 +54,20 @@ impl Accepted<'_> {
 
 impl<'a> Serving<'a> {
     /// Checks that this node can accept the write, and gives it an id of this kind if it has none.
+    ///
+    /// A write can wait for the following, in this order. The waits marked with * share [one
+    /// deadline](Self::end_of_queueing), however many of them it meets.
+    ///
+    /// | wait | writes | place |
+    /// | --- | --- | --- |
+    /// | * compactions | all | [`throttle`] |
+    /// | * other large writes | log | [`large`] |
+    /// | the local writes that it must follow | all | [`folds`](super::folds), [`local`] |
+    /// | * the streams that may have an earlier copy | local | [`copies`] |
+    /// | a transaction's lock | log | [`queue`] |
+    /// | the same key of a full keyspace | all | [`claims`] |
+    /// | * late folds | local | [`Streams::write`](crate::streams::Streams::write) |
+    /// | its entry or its sync, and further copies | all | [`log`], [`acks`] |
     pub(super) async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
         let Self { kv, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {

@@ -54,14 +54,13 @@ impl State {
 }
 
 impl Streams {
-    /// Waits until a write has credit or the folds have stopped, but at most half of the time until its deadline.
+    /// Waits until a write has credit or the folds have stopped, but at most until `latest`.
     pub(super) async fn wait_for_credit(
         &self,
         range: RangeId,
         mut granted: oneshot::Receiver<()>,
-        deadline: Instant,
+        latest: Instant,
     ) {
-        let latest = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         let wait_until = || {
             let opens_at = self.state().flow_control.gates.get(&range)?.opens_at();
             Some(opens_at.min(latest)).filter(|until| Instant::now() < *until)

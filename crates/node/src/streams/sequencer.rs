@@ -73,7 +73,11 @@ impl Streams {
     /// # Errors
     /// [`Reason::UnfoldedQuota`] if the range or the node has reached its quota of unfolded deltas. The
     /// outcome is unknown only if the disk failed or the node stopped.
-    pub(crate) async fn write(&self, draft: Draft, deadline: Instant) -> Result<Accepted, Error> {
+    pub(crate) async fn write(
+        &self,
+        draft: Draft,
+        queues_until: Instant,
+    ) -> Result<Accepted, Error> {
         let (granted, pause) = {
             let mut state = self.state();
             self.open_gate_at_lock(&mut state, draft.range);
@@ -82,7 +86,7 @@ impl Streams {
         if let Some(granted) = granted {
             let (_waiting, began) = (Stage::Queue.begin(), Instant::now());
             // Boxed, so that the future of a write that does not wait stays small.
-            Box::pin(self.wait_for_credit(draft.range, granted, deadline)).await;
+            Box::pin(self.wait_for_credit(draft.range, granted, queues_until)).await;
             self.inner.metrics.observe_delay(Delay::Folds, began.elapsed());
         } else if let Some(pause) = pause {
             let _waiting = Stage::Queue.begin();

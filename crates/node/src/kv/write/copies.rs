@@ -41,10 +41,8 @@ impl Serving<'_> {
             // Only the log can show that a silent newcomer or sealed origin has not been admitted.
             None => (self.copies_held_up_to() < time).then(|| Unmet::Logs(vec![handle.clone()])),
         };
-        // The wait must cause no error, so it leaves half of the time to the write.
-        let now = Instant::now();
-        let half = now + self.give_up_at().saturating_duration_since(now) / 2;
-        let waiter = Waiter { kv, give_up: half.min(self.short_deadline()), needs_quorum: true };
+        let give_up = self.end_of_queueing().min(self.short_deadline());
+        let waiter = Waiter { kv, give_up, needs_quorum: true };
         drop(waiter.until_met(SESSION, unmet).await);
         Ok(true)
     }

@@ -139,7 +139,7 @@ impl Serving<'_> {
         {
             return Err(refusal);
         }
-        self.kv.streams.write(draft, self.request.deadline).await
+        self.kv.streams.write(draft, self.end_of_queueing()).await
     }
 
     async fn claim_keys(&self, kind: OperationKind) -> Result<Claim<'_>, Error> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use latitude_types::{Error, Reason};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
 use crate::host::Host;
 use crate::host::metrics::shedding::Cause;
@@ -44,9 +44,7 @@ impl Serving<'_> {
 
     /// Waits until the node has room for a large write.
     pub(super) async fn take_turn(&self, bytes: usize) -> Result<EndsTurn, Error> {
-        let (host, began) = (&self.kv.host, Instant::now());
-        // The rest of the time is for the write itself: a timeout there would leave its outcome unknown.
-        let until = began + self.give_up_at().saturating_duration_since(began) * 3 / 4;
+        let (host, until) = (&self.kv.host, self.end_of_queueing());
         let _waiting = Stage::Queue.begin();
         let turn = self.kv.large_writes.take_many(self.handle.record.keyspace, bytes);
         let Ok(turn) = timeout_at(until, turn).await else {

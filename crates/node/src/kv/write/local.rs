@@ -97,7 +97,7 @@ impl Serving<'_> {
             true => None,
             // Boxed, so that this rare path does not enlarge the future of every command.
             false if self.needs_room() => Some(Box::pin(self.write_if_room(draft)).await?),
-            false => Some(kv.streams.write(draft, request.deadline).await?),
+            false => Some(kv.streams.write(draft, self.end_of_queueing()).await?),
         };
         let durable_on = self.wait_for_acks(|| self.holders(key, taken, found.base)).await?;
 

@@ -30,8 +30,7 @@ impl Serving<'_> {
             Debtor::Peer(node) => node,
         };
         let id = self.request.id.map(|id| id.id);
-        // The rest of the time is for the write itself: a timeout there would leave its outcome unknown.
-        let until = began + self.give_up_at().saturating_duration_since(began) * 3 / 4;
+        let until = self.end_of_queueing();
         let _waiting = Stage::Queue.begin();
         let (keyspace, bytes) = (self.handle.record.keyspace, self.stored_bytes(key, op));
         let passed = host.pass_throttle(debtor, keyspace, id, bytes, until).await;
