@@ -1,6 +1,6 @@
 //! The node as a member of a cluster: its identity, its peers and its copy of the directory.
 //!
-//! [`Cluster`] exists from the start of the process, and has no node id until [`Cluster::join`]. Its tasks ping the
+//! [`Cluster`] exists from the start of the process, and has no node id until [`Cluster::join`]. Its tasks ping and judge the
 //! peers, compare wall clocks with them, find peers at new addresses, persist the catalog, and quarantine the store if a
 //! peer reports that it is an old copy.
 //!
@@ -22,6 +22,7 @@ pub(crate) mod replica_choice;
 pub(crate) mod startup;
 pub(crate) mod status;
 pub(crate) mod stored_directory;
+mod verdicts;
 pub(crate) mod wall_clock;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use self::lost::PeerReports;
 use self::pauses::Pauses;
 use self::peers::Peers;
 use self::startup::StartupPhase;
+use self::verdicts::Verdicts;
 use crate::host::Host;
 
 /// The status of a node that has left the cluster.
@@ -62,6 +64,7 @@ pub(crate) struct Cluster {
     peer_reports: Mutex<PeerReports>,
     membership: Arc<SetOnce<Membership>>,
     pauses: Pauses,
+    verdicts: Verdicts,
     pace: Mutex<Detector>,
 }
 
@@ -85,6 +88,7 @@ impl Cluster {
             peer_reports: Mutex::default(),
             membership,
             pauses: Pauses::default(),
+            verdicts: Verdicts::default(),
             pace: Mutex::default(),
         }
     }
@@ -108,6 +112,7 @@ impl Cluster {
         tasks.spawn("incarnations", incarnations::run(this()));
         tasks.spawn("catalog persistence", stored_directory::run(this()));
         tasks.spawn("liveness", liveness::run(this()));
+        tasks.spawn("verdicts", verdicts::run(this()));
         tasks.spawn("pace", pace::run(this()));
         tasks.spawn("wall clock", wall_clock::run(this()));
         tasks.spawn("peer discovery", discovery::run(this()));

@@ -8,7 +8,8 @@
 //! | Has it [ended](super::peers::PeerState::has_ended)? | its address refuses or resets new connections | one connection attempt | stop waiting for it |
 //! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early |
 //! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
-//! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it pauses often, or is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
+//! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
+//! | Does it [keep failing](Cluster::keeps_failing)? | several crashes, pauses or cuts | none | keep leaders from it |
 //! | Is it [detoured](super::peers::PeerState::is_detoured)? | the connections to it pass through a relay | none | ignore its round trip, and prefer other relays |
 //! | Is it [lost](Cluster::is_lost)? | not live, and no live peer reaches it; or its store is damaged | a poll of the peers, and the caller's minimum | replace its replicas, forget it, or expire keys without it |
 //! | Is this node [starved](Cluster::is_starved)? | its process stalls far more than its peers | one window of samples | distrust its own timing of replies |
@@ -66,9 +67,9 @@ impl Cluster {
         self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()
     }
 
-    /// Whether this node declines leaderships: it pauses often, is slow, or was so recently.
+    /// Whether this node declines leaderships: it is slow, or was so recently.
     pub(crate) fn declines_leaders(&self) -> bool {
-        self.pauses.are_frequent() || self.pace.lock().declines_leaders()
+        self.pace.lock().declines_leaders()
     }
 
     /// After a longer gap between two rounds of pings, a healthy peer's last reply may be too old.
@@ -116,7 +117,7 @@ impl Cluster {
 
     /// Updates the set of suspected peers, discards the suspicions that those peers have reported, and sends a changed
     /// set to the others. Returns the next time at which silence alone would add a suspect.
-    pub(crate) fn update_suspects(&self, awake_since: Instant) -> Option<Instant> {
+    pub(super) fn update_suspects(&self, awake_since: Instant) -> Option<Instant> {
         let (own, now) = (self.node().ok()?, Instant::now());
         let suspected_from = |node: NodeId| {
             let state = self.peers.state(node);

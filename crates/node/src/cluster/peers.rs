@@ -85,7 +85,7 @@ pub(crate) struct PeerState {
     pub(crate) is_stopping: bool,
     /// In its last health report, its clock disagreed with the majority.
     pub(crate) is_clock_unsynced: bool,
-    /// It pauses often, or is or was slow. It gets no leaderships that can stay elsewhere.
+    /// It is or was slow. It gets no leaderships that can stay elsewhere.
     pub(crate) declines_leaders: bool,
     /// The arrival of its last ping, and the speed that it reported there.
     pub(super) pace: Option<(Instant, Speed)>,

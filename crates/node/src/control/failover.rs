@@ -15,15 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_types::{RangeId, ReplicaId};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::handle::Replica;
 use crate::replica::{Replicas, candidates, preference, quiescence};
 
-/// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
-const LATE: Duration = Duration::from_millis(150);
 /// The next voter in line waits this long, plus two round trips.
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// It waits this much longer for each lost range: the voter before it has many elections to win.
@@ -40,18 +38,8 @@ type LostLeaders = BTreeMap<RangeId, (ReplicaId, Instant)>;
 /// Detects lost leaders until the node stops.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
     let cluster = &replicas.cluster;
-    let mut awake_since = Instant::now();
-    let mut due = awake_since + cluster.ping_interval();
-    let mut lost = LostLeaders::new();
-    loop {
-        _ = timeout_at(due, cluster.peers.new_evidence()).await;
-        let now = Instant::now();
-        // `due` was set before the last pass, so this also notices a pause during that pass.
-        if now > due + LATE {
-            awake_since = now;
-        }
-        let tick = now + cluster.ping_interval();
-        due = cluster.update_suspects(awake_since).map_or(tick, |limit| limit.min(tick));
+    let (mut verdicts, mut lost) = (cluster.verdicts(), LostLeaders::new());
+    while verdicts.changed().await.is_ok() {
         quiescence::update_liveness(&replicas);
         if replicas.host.is_draining() || cluster.peers.silences().is_empty() {
             lost.clear();

@@ -53,7 +53,7 @@ pub(crate) fn of_node(cluster: &Cluster, node: NodeId) -> Candidate {
         has_wrong_clock: state.is_clock_unsynced || has_offset,
         is_disk_full: state.is_disk_full,
         cannot_connect: cluster.cannot_connect(node),
-        declines: state.declines_leaders,
+        declines: state.declines_leaders || cluster.keeps_failing(node),
         ..Candidate::default()
     }
 }

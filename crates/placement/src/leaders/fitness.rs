@@ -21,7 +21,7 @@ pub struct Candidate {
     pub is_disk_full: bool,
     /// Its node replies to the leader, but cannot open a connection to it.
     pub cannot_connect: bool,
-    /// Its node pauses often, or is slow, or was so recently.
+    /// Its node keeps failing, or is slow, or was so recently.
     pub declines: bool,
 }
 

@@ -146,11 +146,9 @@ const GAUGES: &[Reading] = &[
     ("node_slow", "1 if the node's disk or process is much slower than those of its peers", |at| {
         u64::from(at.services.cluster.slowness().is_some())
     }),
-    (
-        "declines_leaders",
-        "1 if the node is slow or pauses often, and for a while afterwards",
-        |at| u64::from(at.services.cluster.declines_leaders()),
-    ),
+    ("declines_leaders", "1 if the node is slow, and for a while afterwards", |at| {
+        u64::from(at.services.cluster.declines_leaders())
+    }),
     ("log_bytes", "Bytes in the logs of this node's replicas", |at| {
         at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
     }),

@@ -191,13 +191,6 @@ fn leader_of(here: Option<&Replica>) -> Option<NodeId> {
     Some(here?.group.leadership().leader?.node)
 }
 
-/// Resolves when a node is no longer reachable.
-pub(super) async fn until_unreachable(kv: &Kv, node: NodeId) {
-    while kv.cluster.is_reachable(node) {
-        sleep(CHECK_EVERY).await;
-    }
-}
-
 pub(super) fn no_reply(node: NodeId) -> Error {
     Error::unknown(Reason::Unreachable, format!("{node} did not reply"))
 }

@@ -9,7 +9,6 @@ use latitude_types::{NodeId, OperationId};
 use tokio::time::{Instant, timeout};
 
 use super::coordinator::PREPARE_MAX;
-use super::delivery::until_unreachable;
 use super::message::{self, Message};
 use super::settle;
 use crate::kv::Kv;
@@ -77,7 +76,7 @@ pub(super) async fn confirms(kv: &Kv, coordinator: NodeId, question: Message) ->
     let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
     tokio::select! {
         biased;
-        () = until_unreachable(kv, coordinator) => false,
+        () = kv.cluster.until_unreachable(coordinator) => false,
         response = timeout(limit, message::send::<bool>(kv, coordinator, question)) => matches!(response, Ok(Ok(true))),
     }
 }

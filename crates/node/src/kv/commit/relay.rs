@@ -10,7 +10,7 @@ use latitude_directory::RangeRecord;
 use latitude_range::Step;
 use latitude_types::{Error, NodeId, Reason};
 
-use super::delivery::{no_reply, until_unreachable};
+use super::delivery::no_reply;
 use crate::kv::Kv;
 
 /// The reachable nodes that do not report `target` as silent, nearest first.
@@ -56,6 +56,6 @@ pub(super) async fn forward(kv: &Kv, target: NodeId, message: Bytes) -> Result<B
     tokio::select! {
         biased;
         response = kv.cluster.peers.transaction(target, message) => response,
-        () = until_unreachable(kv, target) => Err(no_reply(target)),
+        () = kv.cluster.until_unreachable(target) => Err(no_reply(target)),
     }
 }

@@ -174,19 +174,11 @@ async fn request_from(
     let mut taken = tokio::select! {
         biased;
         taken = message::call::<Taken>(kv, driver, &call) => taken.ok()?,
-        () = lost(kv, driver, until) => return None,
+        _ = timeout_at(until, kv.cluster.until_unreachable(driver)) => return None,
     };
     taken.confirmed.extend(confirm::ask_all(kv, others, taken.time, &taken.named).await);
     taken.confirmed.retain(|(question, it)| confirm::accept(kv, *question, *it, asked).is_ok());
     Some(taken)
-}
-
-/// Resolves once a node is unreachable, or at `until`.
-async fn lost(kv: &Kv, node: NodeId, until: Instant) {
-    const CHECK_EVERY: Duration = Duration::from_millis(100);
-    while kv.cluster.is_reachable(node) && Instant::now() < until {
-        tokio::time::sleep(CHECK_EVERY).await;
-    }
 }
 
 /// The lowest member, so that the reads of all nodes share its cuts. After failures, another node in their regions.

@@ -34,8 +34,8 @@ use crate::replica::handle::Replica;
 
 /// The size limit of a reply. It leaves room for the rest of a frame.
 const REPLY_LEN_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);
-/// A call checks at this interval whether its node is still reachable.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// A wait outlasts that of a fold by this much.
+const MARGIN: Duration = Duration::from_millis(100);
 
 /// The replicas of a keyspace, as one scan uses them.
 #[derive(Clone, Copy)]
@@ -174,7 +174,7 @@ impl<'a> Source<'a> {
         timed_out: impl FnOnce() -> Error,
     ) -> Result<T, Error> {
         // A fold has the same limit, and its error names the cause.
-        let until = self.serving(handle).short_deadline() + CHECK_EVERY;
+        let until = self.serving(handle).short_deadline() + MARGIN;
         tokio::select! {
             biased;
             result = wait => result,
@@ -209,16 +209,11 @@ impl<'a> Source<'a> {
     async fn send<T: DeserializeOwned>(self, node: NodeId, call: Call) -> Result<T, Error> {
         let cluster = &self.kv.cluster;
         let unreachable = |cause: &str| Error::new(Reason::Unreachable, format!("{node}: {cause}"));
-        let is_lost = async {
-            while cluster.is_reachable(node) {
-                sleep(CHECK_EVERY).await;
-            }
-        };
         let body = encode(&Message { command: self.command(), call });
         let reply = tokio::select! {
             biased;
             reply = cluster.peers.page(node, body) => reply.map_err(|error| unreachable(&error.0))?,
-            () = is_lost => return Err(unreachable("the node is unreachable")),
+            () = cluster.until_unreachable(node) => return Err(unreachable("the node is unreachable")),
         };
         postcard::from_bytes::<Result<T, Error>>(&reply)
             .map_err(|error| unreachable(&error.to_string()))?

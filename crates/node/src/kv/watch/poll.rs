@@ -39,10 +39,8 @@ use crate::replica::handle::Replica;
 
 /// The size limit of a reply to a poll, and of an event. It leaves room for the rest of a frame.
 pub(super) const MESSAGE_MAX: usize = MESSAGE_LEN_MAX - (1 << 20);
-/// A waiting poll checks its replica, and its sender checks the node, at this interval.
+/// A waiting poll checks its replica at this interval.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The sender of any other poll checks the node at this interval.
-const ACTIVE_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A waiting poll returns after this many checks, so that its watch can choose a better replica.
 const CHECKS_MAX: u32 = 5;
 /// How long a poll waits for a closed timestamp or for its session.
@@ -213,12 +211,6 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
         return serve(kv, poll).await;
     }
     let unreachable = |why: String| Error::new(Reason::Unreachable, why);
-    let check_every = if poll.purpose == Purpose::Wait { CHECK_EVERY } else { ACTIVE_CHECK_EVERY };
-    let is_lost = async {
-        while kv.cluster.is_reachable(node) {
-            sleep(check_every).await;
-        }
-    };
     let message = match (poll.passes_stuck, poll.reports_gaps) {
         (false, false) => encode(&Message::Poll(poll)),
         flags => encode(&(Message::Poll(poll), flags)),
@@ -226,7 +218,7 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
     let reply = tokio::select! {
         biased;
         reply = kv.cluster.peers.changes(node, message) => reply,
-        () = is_lost => return Err(unreachable(format!("{node} is unreachable"))),
+        () = kv.cluster.until_unreachable(node) => return Err(unreachable(format!("{node} is unreachable"))),
     };
     let reply = reply.map_err(|error| unreachable(error.0))?;
     let malformed = |error: PostcardError| unreachable(format!("{node}: {error}"));

@@ -16,13 +16,13 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, KeySpan, NodeId, RangeId, Reason};
 use prost::Message as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{page_of, reply_with};
 use crate::kv::{Kv, router};
 
-/// How often a call checks whether its node is still reachable.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Even a node that seems unreachable gets this long to reply.
+const REPLY_WAIT_MIN: Duration = Duration::from_millis(100);
 /// The longest encoding of a pin. It allows for 4,000 nodes.
 const LEN_MAX: usize = 16 << 10;
 
@@ -196,10 +196,8 @@ pub(super) fn call(
         }
         let unreachable = || Error::new(Reason::Unreachable, format!("{node} is unreachable"));
         let given_up = async {
-            sleep(CHECK_INTERVAL).await;
-            while kv.cluster.is_reachable(node) && Instant::now() < deadline {
-                sleep(CHECK_INTERVAL).await;
-            }
+            sleep(REPLY_WAIT_MIN).await;
+            drop(timeout_at(deadline, kv.cluster.until_unreachable(node)).await);
         };
         let sent =
             kv.cluster.peers.forward(node, RangeId(0), command.encode_to_vec().into(), false);

@@ -1,0 +1,200 @@
+//! The task that judges each peer. Other tasks subscribe to its verdicts, instead of polling.
+//!
+//! ```text
+//!   messages ─▶ suspected peers ─▶ reachable peers ─┬─▶ requests that wait for a peer
+//!                     │                             └─▶ outages ─▶ a peer that keeps failing gets no leaders
+//!                     └─▶ failover
+//! ```
+//!
+//! An *outage* is a crash, a pause or a cut link: each interrupts the ranges that the peer leads. Its peers count them,
+//! because a node forgets its crashes, and does not know that a cut is its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_placement::slowness::probation_after_relapse;
+use latitude_types::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Cluster;
+
+/// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
+const LATE: Duration = Duration::from_millis(150);
+/// A shorter suspicion is no outage, unless the peer has restarted.
+const OUTAGE_MIN: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub(super) struct Verdicts {
+    /// Changes after each pass.
+    passes: watch::Sender<()>,
+    reachable: watch::Sender<BTreeSet<NodeId>>,
+    outages: Mutex<BTreeMap<NodeId, Outages>>,
+}
+
+/// The outages of one peer since this node has first reached it.
+#[derive(Default)]
+struct Outages {
+    /// The number of starts of its store when it was last reachable.
+    starts: u32,
+    current: Option<Absence>,
+    /// The end of the last outage, and the time after it in which the peer gets no leaders.
+    last: Option<(Instant, Duration)>,
+}
+
+struct Absence {
+    since: Instant,
+    /// Whether the peer has announced its stop, or the cause may lie with this node.
+    is_excused: bool,
+}
+
+impl Outages {
+    fn on_unreachable(&mut self, is_excused: bool, now: Instant) {
+        self.current.get_or_insert(Absence { since: now, is_excused }).is_excused |= is_excused;
+    }
+
+    fn on_reachable(&mut self, starts: u32, now: Instant) {
+        self.last = self.last_after_return(starts, now);
+        (self.current, self.starts) = (None, starts);
+    }
+
+    /// The value of `last` if the peer is back now. A caller may learn that before the next pass.
+    fn last_after_return(&self, starts: u32, now: Instant) -> Option<(Instant, Duration)> {
+        let is_outage = |absence: &&Absence| {
+            !absence.is_excused && (starts != self.starts || now - absence.since >= OUTAGE_MIN)
+        };
+        let Some(Absence { since, .. }) = self.current.as_ref().filter(is_outage) else {
+            return self.last;
+        };
+        let doubled =
+            self.last.and_then(|(ended, wait)| probation_after_relapse(wait, *since - ended));
+        Some((now, doubled.unwrap_or_default()))
+    }
+
+    fn is_on_probation(&self, starts: u32, now: Instant) -> bool {
+        self.last_after_return(starts, now).is_some_and(|(ended, wait)| now < ended + wait)
+    }
+}
+
+impl Cluster {
+    /// Changes whenever the peers were judged: after new evidence, and at least once in a ping interval.
+    pub(crate) fn verdicts(&self) -> watch::Receiver<()> {
+        self.verdicts.passes.subscribe()
+    }
+
+    /// Resolves when a node is no longer [reachable](Self::is_reachable).
+    pub(crate) async fn until_unreachable(&self, node: NodeId) {
+        let mut verdict = self.verdicts.reachable.subscribe();
+        while self.is_reachable(node) {
+            let is_known = verdict.borrow_and_update().contains(&node);
+            match is_known {
+                true => drop(verdict.changed().await),
+                // It has returned since the last pass, so its next loss may change no verdict.
+                false => sleep(self.ping_interval()).await,
+            }
+        }
+    }
+
+    /// Whether a peer has had several outages recently, so that leaders should stay elsewhere.
+    pub(crate) fn keeps_failing(&self, node: NodeId) -> bool {
+        let starts = self.peers.state(node).starts;
+        let outages = self.verdicts.outages.lock();
+        outages.get(&node).is_some_and(|it| it.is_on_probation(starts, Instant::now()))
+    }
+
+    /// Publishes the reachable nodes, and counts the outages of the others.
+    fn judge(&self, now: Instant) {
+        let others = self.other_nodes();
+        let all = others.iter().copied().chain(self.node());
+        let reachable: BTreeSet<_> = all.filter(|node| self.is_reachable(*node)).collect();
+        let is_own_fault = 2 * reachable.len() <= others.len() || self.is_liveness_stale();
+
+        let mut outages = self.verdicts.outages.lock();
+        outages.retain(|node, _| others.contains(node));
+        for node in others {
+            let state = self.peers.state(node);
+            if reachable.contains(&node) {
+                outages.entry(node).or_default().on_reachable(state.starts, now);
+            } else if let Some(outages) = outages.get_mut(&node) {
+                outages.on_unreachable(is_own_fault || state.is_stopping, now);
+            }
+        }
+        drop(outages);
+        self.verdicts.reachable.send_if_modified(|known| {
+            let has_changed = *known != reachable;
+            *known = reachable;
+            has_changed
+        });
+    }
+}
+
+/// Judges the peers until the node stops.
+pub(super) async fn run(cluster: Arc<Cluster>) {
+    let mut awake_since = Instant::now();
+    let mut due = awake_since + cluster.ping_interval();
+    loop {
+        _ = timeout_at(due, cluster.peers.new_evidence()).await;
+        let now = Instant::now();
+        // `due` was set before the last pass, so this also notices a pause during that pass.
+        if now > due + LATE {
+            awake_since = now;
+        }
+        let tick = now + cluster.ping_interval();
+        due = cluster.update_suspects(awake_since).map_or(tick, |limit| limit.min(tick));
+        cluster.judge(now);
+        cluster.verdicts.passes.send_replace(());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Plays one absence, and then lets the peer run. Returns the seconds in which it gets no leaders.
+    fn wait_after(
+        outages: &mut Outages,
+        now: &mut Instant,
+        absence: Duration,
+        running: u32,
+    ) -> u32 {
+        outages.on_unreachable(false, *now);
+        *now += absence;
+        let mut waited = 0;
+        for _ in 0..running {
+            waited += u32::from(outages.is_on_probation(outages.starts, *now));
+            outages.on_reachable(outages.starts, *now);
+            *now += SECOND;
+        }
+        waited
+    }
+
+    #[test]
+    fn each_further_outage_doubles_the_wait_until_the_series_ends() {
+        let (mut outages, mut now) = (Outages::default(), Instant::now());
+        for (running, expected) in
+            [(590, 0), (20, 15), (40, 30), (70, 60), (5, 5), (5, 5), (500, 480), (600, 480), (5, 0)]
+        {
+            assert_eq!(wait_after(&mut outages, &mut now, 2 * SECOND, running), expected);
+        }
+    }
+
+    #[test]
+    fn a_brief_suspicion_counts_only_with_a_restart_and_an_excused_absence_never() {
+        for (absence, is_excused, starts, expected) in [
+            (OUTAGE_MIN / 2, false, 0, false),
+            (OUTAGE_MIN / 2, false, 1, true),
+            (OUTAGE_MIN, false, 0, true),
+            (60 * SECOND, true, 1, false),
+        ] {
+            let (mut outages, mut now) = (Outages::default(), Instant::now());
+            wait_after(&mut outages, &mut now, SECOND, 1);
+            outages.on_unreachable(false, now);
+            outages.on_unreachable(is_excused, now);
+            assert_eq!(outages.is_on_probation(starts, now + absence), expected);
+        }
+    }
+}
