@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use latitude_testbed::Node;
 use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{Fixture, eventually};
 use tokio::time::sleep;
@@ -29,7 +30,20 @@ async fn a_stopped_node_is_not_live_long_before_its_last_reply_times_out() -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_pauses_again_and_again_waits_for_its_leaders() -> Result<()> {
-    let fixture = Fixture::three("pauses", Duration::from_millis(2)).await?;
+    waits_after_three_outages("pauses", Node::pause, Node::resume).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_crashes_again_and_again_waits_for_its_leaders() -> Result<()> {
+    waits_after_three_outages("crashes", Node::kill9, Node::start).await
+}
+
+async fn waits_after_three_outages(
+    name: &str,
+    begin: impl AsyncFn(&Node) -> Result<()>,
+    end: impl AsyncFn(&Node) -> Result<()>,
+) -> Result<()> {
+    let fixture = Fixture::three(name, Duration::from_millis(2)).await?;
     fixture.keyspace("led", 12).await?;
     fixture.leaders_spread("led").await?;
     let (node, number) = (fixture.cluster().node(2), fixture.number(2).await?);
@@ -39,14 +53,14 @@ async fn a_node_that_pauses_again_and_again_waits_for_its_leaders() -> Result<()
         )
     };
     for _ in 0..3 {
-        node.pause().await?;
+        begin(node).await?;
         sleep(Duration::from_millis(1_500)).await;
         eventually("other nodes lead", async || {
             ensure!(led().await? == 0);
             Ok(())
         })
         .await?;
-        node.resume().await?;
+        end(node).await?;
         fixture.live().await?;
     }
     // The node waits for 30 s. On a busy machine, it may still win a single election.

@@ -23,7 +23,7 @@ use latitude_types::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::passed::{self, Passed};
 use super::step::{Step, step};

@@ -5,7 +5,6 @@
 //! often younger. The node then fetches the streams up to that add, which takes one round trip.
 
 use latitude_types::{Error, Timestamp};
-use tokio::time::Instant;
 
 use crate::host::clock::with_deadline;
 use crate::kv::read::unmet::{SESSION, Unmet, Waiter};
