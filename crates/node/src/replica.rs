@@ -11,6 +11,7 @@ pub(crate) mod candidates;
 pub(crate) mod catalog_sync;
 pub(crate) mod changes;
 pub(crate) mod closed_timestamps;
+mod closing;
 pub(crate) mod distant;
 pub(crate) mod errors;
 mod floors;
@@ -130,14 +131,8 @@ impl Replicas {
         let heartbeats =
             self.registry.clone().drive(config.settings, config.limits.leaders_kept_awake);
         tasks.spawn("raft heartbeats", heartbeats);
-        let mut refresh = closed_timestamps::refresher(Arc::clone(self));
-        let mut close_idle = idle::closer(Arc::clone(self));
-        tasks.every("closed timestamps", closed_timestamps::REFRESH_EVERY, move || {
-            refresh();
-            close_idle();
-        });
+        tasks.every("closed timestamps", closing::PASS_EVERY, closing::job(Arc::clone(self)));
         tasks.spawn("store closed timestamps", closed_timestamps::stored::run(Arc::clone(self)));
-        tasks.every("floors", floors::CLOSE_EVERY, floors::closer(Arc::clone(self)));
         tasks.spawn("scrub", scrub::run(Arc::clone(self)));
     }
 

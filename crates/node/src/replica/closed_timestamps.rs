@@ -3,12 +3,10 @@
 //! ```text
 //!   sequential reads ─┐                  ┌─ leader is here: close()
 //!                     ├─▶ SingleFlight ──┤                       ─▶ (L, c) ─▶ ClosedTimes (rule)
-//!   refresh, 150 ms ──┘                  └─ elsewhere: one message, answered when closed
+//!   periodic job ─────┘                  └─ elsewhere: one message, answered when closed
 //! ```
 //!
-//! A range that was recently read on this node is refreshed periodically, so that its reads can prove a staleness bound.
-//! The requests of all due ranges are sent together, in one frame per node. [`idle`] keeps the other ranges up with the
-//! newest commit.
+//! [`closing`](super::closing) makes the periodic requests.
 
 pub(super) mod stored;
 
@@ -27,13 +25,8 @@ use super::Replicas;
 use crate::replica::errors::not_leader;
 use crate::replica::single_flight::SingleFlight;
 
-/// How often closed timestamps in use are refreshed.
-pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(150);
 /// A range counts as in use for this long after a read.
 const IN_USE: Duration = Duration::from_secs(10);
-/// The most recently read ranges refreshed in one pass. If there are more, they take turns, and a read that
-/// needs a newer timestamp requests one.
-const READ_MAX: usize = 32;
 
 /// The closed timestamps of one replica. Clones are cheap and share their state.
 #[derive(Clone)]
@@ -135,22 +128,6 @@ impl ClosedTimestamps {
 
 fn place(position: LogPosition) -> AppliedPosition {
     AppliedPosition { term: position.term, index: position.index }
-}
-
-/// The periodic job that refreshes the closed timestamps of the ranges in use.
-pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
-    let mut last = RangeId(0);
-    move || {
-        let mut read = replicas.awake();
-        read.retain(|handle| handle.closed_timestamps.was_read_recently());
-        if read.len() > READ_MAX {
-            let done = read.partition_point(|handle| handle.id() <= last);
-            read.rotate_left(done);
-            read.truncate(READ_MAX);
-            last = read[READ_MAX - 1].id();
-        }
-        read.iter().for_each(|handle| handle.closed_timestamps.nudge());
-    }
 }
 
 /// Requests a closed timestamp from the range's leader.

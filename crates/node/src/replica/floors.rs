@@ -8,17 +8,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use latitude_directory::{Directory, is_home_scope};
 use latitude_types::{CommitTimestamp, Floors, KeyspaceId, NodeId, RangeId};
 use parking_lot::Mutex;
 
 use super::Replicas;
+use super::closing::RoundRobin;
 use crate::replica::handle::Replica;
 
-/// How often [`closer`] runs.
-pub(super) const CLOSE_EVERY: Duration = Duration::from_secs(1);
 /// The most requests in one run. Each wakes a quiet range, and costs it a round to its quorum.
 const REQUESTS_MAX: usize = 10;
 /// The most scopes in [`MetFloors`]. Tokens can name any number of them.
@@ -141,9 +139,9 @@ impl StoredFloors {
     }
 }
 
-/// The periodic job that requests closed timestamps for the replicas below a floor. They take turns.
+/// The step of [the job](super::closing) that requests closed timestamps for the replicas below a floor.
 pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
-    let (mut last, mut keyspaces) = (RangeId(0), BTreeSet::new());
+    let (mut below, mut keyspaces) = (RoundRobin::default(), BTreeSet::new());
     move || {
         let in_use = replicas.shared.floors_in_use();
         let directory = replicas.cluster.catalog.current();
@@ -153,13 +151,11 @@ pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
             let time = replicas.host.clock.hybrid().peek();
             in_use.add_common(CommitTimestamp { time, node: NodeId(u32::MAX) });
         }
-        let mut due = replicas.below(&in_use.get());
-        let done = due.partition_point(|handle| handle.id() <= last);
-        due.rotate_left(done);
-        let reachable = due.iter().filter(|handle| handle.has_live_leader(&replicas.cluster));
-        for handle in reachable.take(REQUESTS_MAX) {
+        let has_leader = |handle: &Replica| handle.has_live_leader(&replicas.cluster);
+        for handle in
+            below.next(replicas.below(&in_use.get()), REQUESTS_MAX, Replica::id, has_leader)
+        {
             handle.closed_timestamps.nudge();
-            last = handle.id();
         }
     }
 }

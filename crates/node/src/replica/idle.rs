@@ -27,6 +27,7 @@ use tokio::time::timeout;
 use self::message::Questions;
 use self::rule::{LogEnd, Tally, Witness};
 use super::Replicas;
+use super::closing::RoundRobin;
 use crate::cluster::replica_choice::Distances;
 use crate::replica::handle::Replica;
 
@@ -51,7 +52,7 @@ struct Asked {
     tally: Tally,
 }
 
-/// The periodic job that closes a timestamp in the replicas that are behind the newest commit.
+/// The step of [the job](super::closing) that closes a timestamp in the replicas that are behind the newest commit.
 pub(super) fn closer(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut rotation = Rotation::default();
     // The target and the count of opened replicas, when no replica was behind.
@@ -100,11 +101,11 @@ fn is_behind(handle: &Replica, target: Timestamp) -> bool {
     complete < CommitTimestamp { time: target, node: NodeId(u32::MAX) }
 }
 
-/// The last ranges that were visited.
+/// Shares a pass between the ranges that were read recently and the others.
 #[derive(Default)]
 struct Rotation {
-    read: RangeId,
-    unread: RangeId,
+    read: RoundRobin,
+    unread: RoundRobin,
 }
 
 impl Rotation {
@@ -116,29 +117,14 @@ impl Rotation {
         id: impl Fn(&T) -> RangeId + Copy,
         mut is_due: impl FnMut(&T) -> bool,
     ) -> Vec<T> {
-        let mut due = next_after(read, &mut self.read, RANGES_MAX - UNREAD_MAX, id, &mut is_due);
+        let mut due = self.read.next(read, RANGES_MAX - UNREAD_MAX, id, &mut is_due);
         due.sort_by_key(id);
         let is_left = |item: &T| due.binary_search_by_key(&id(item), id).is_err() && is_due(item);
-        let unread = next_after(all, &mut self.unread, UNREAD_MAX, id, is_left);
+        let unread = self.unread.next(all, UNREAD_MAX, id, is_left);
         due.extend(unread);
         due.sort_by_key(id);
         due
     }
-}
-
-/// Takes the first due items after the range `last`, wrapping around, and advances `last`.
-fn next_after<T>(
-    mut items: Vec<T>,
-    last: &mut RangeId,
-    count_max: usize,
-    id: impl Fn(&T) -> RangeId,
-    is_due: impl FnMut(&T) -> bool,
-) -> Vec<T> {
-    let done = items.partition_point(|item| id(item) <= *last);
-    items.rotate_left(done);
-    let taken: Vec<T> = items.into_iter().filter(is_due).take(count_max).collect();
-    *last = taken.last().map_or(*last, id);
-    taken
 }
 
 /// Sends each peer its questions about the replicas that are idle here, and collects the answers in the background.
@@ -242,7 +228,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::replica::closed_timestamps::REFRESH_EVERY;
+    use crate::replica::closing::PASS_EVERY;
 
     fn ranges(count: u64) -> Vec<RangeId> {
         (1..=count).map(RangeId).collect()
@@ -261,7 +247,7 @@ mod tests {
     #[test]
     fn a_thousand_unread_ranges_get_a_turn_each_second_and_more_cost_no_more() {
         assert_eq!(passes(0, UNREAD_MAX as u64).len(), 1);
-        assert_eq!(REFRESH_EVERY * passes(0, 1_000).len() as u32, Duration::from_millis(1_050));
+        assert_eq!(PASS_EVERY * passes(0, 1_000).len() as u32, Duration::from_millis(1_050));
         assert!(passes(0, 3_844).iter().all(|due| due.len() == UNREAD_MAX));
     }
 
