@@ -126,6 +126,9 @@ impl Failure {
                 if let Some(leader) = &error.leader {
                     object["leader"] = json!({ "range": leader.range, "node": leader.node });
                 }
+                if error.is_keyspace_full {
+                    object["keyspace_full"] = json!(true);
+                }
                 if let Some(missing) = &error.missing_quorum {
                     object["missing_quorum"] = json!({
                         "range": missing.range,
@@ -212,7 +215,7 @@ impl Failure {
                 "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
                  --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"
             }
-            Reason::ValueTooLarge if is_keyspace_full(error) => return None,
+            Reason::ValueTooLarge if error.is_keyspace_full => return None,
             Reason::ValueTooLarge => {
                 "split the value over several keys; `latitude admin keyspace set NAME --value-limit 8MiB` allows a \
                  single value of up to 8 MiB"
@@ -252,11 +255,6 @@ impl Failure {
         };
         Some(hint.to_string())
     }
-}
-
-/// Whether a write failed because its keyspace is above its size limit. The message has the remedy.
-pub(crate) fn is_keyspace_full(error: &Error) -> bool {
-    error.reason == Reason::ValueTooLarge && error.message.contains("--max-size")
 }
 
 fn is_about_tls(message: &str) -> bool {

@@ -78,6 +78,7 @@ pub fn error_to_pb(error: &Error) -> v1::Error {
             needed: missing.needed,
             silent_nodes: missing.silent.iter().map(|node| node.0).collect(),
         }),
+        keyspace_full: error.is_keyspace_full,
     }
 }
 
@@ -103,6 +104,7 @@ impl From<v1::Error> for crate::convert::Wrapped<Error> {
                 needed: missing.needed,
                 silent: missing.silent_nodes.into_iter().map(NodeId).collect(),
             }),
+            is_keyspace_full: wire.keyspace_full,
         })
     }
 }
@@ -191,6 +193,7 @@ mod tests {
                 silent: vec![NodeId(1), NodeId(3)],
             }),
             retry_after: Some(Duration::from_millis(250)),
+            is_keyspace_full: true,
             ..Error::unknown(Reason::NoQuorum, "two of three do not answer")
         };
         assert_eq!(error_from_status(&status_from_error(&error)), error);

@@ -267,6 +267,10 @@ pub struct Error {
     pub leader: Option<LeaderHint>,
     /// The quorum that is missing, for [`Reason::NoQuorum`].
     pub missing_quorum: Option<MissingQuorum>,
+    /// For [`Reason::ValueTooLarge`]: the keyspace is above its size limit, so a smaller value may fail too.
+    // Nodes exchange the other fields by position, and 0.6.0 does not expect this one.
+    #[serde(skip)]
+    pub is_keyspace_full: bool,
 }
 
 impl Error {
@@ -279,6 +283,7 @@ impl Error {
             retry_after: None,
             leader: None,
             missing_quorum: None,
+            is_keyspace_full: false,
         }
     }
 

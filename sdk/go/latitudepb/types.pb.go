@@ -1253,6 +1253,8 @@ type Error struct {
 	Leader *LeaderHint `protobuf:"bytes,6,opt,name=leader,proto3" json:"leader,omitempty"`
 	// For NO_QUORUM.
 	MissingQuorum *MissingQuorum `protobuf:"bytes,7,opt,name=missing_quorum,json=missingQuorum,proto3" json:"missing_quorum,omitempty"`
+	// For VALUE_TOO_LARGE: the keyspace is above its size limit, so a smaller value may fail too.
+	KeyspaceFull  bool `protobuf:"varint,8,opt,name=keyspace_full,json=keyspaceFull,proto3" json:"keyspace_full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1334,6 +1336,13 @@ func (x *Error) GetMissingQuorum() *MissingQuorum {
 		return x.MissingQuorum
 	}
 	return nil
+}
+
+func (x *Error) GetKeyspaceFull() bool {
+	if x != nil {
+		return x.KeyspaceFull
+	}
+	return false
 }
 
 // The rate of a token bucket: it gains `count` tokens in each period, and holds at most `burst`.
@@ -1480,7 +1489,7 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\rMissingQuorum\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
 	"\x06needed\x18\x02 \x01(\rR\x06needed\x12!\n" +
-	"\fsilent_nodes\x18\x03 \x03(\rR\vsilentNodes\"\x97\x02\n" +
+	"\fsilent_nodes\x18\x03 \x03(\rR\vsilentNodes\"\xbc\x02\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -1488,7 +1497,8 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\aoutcome\x18\x04 \x01(\x0e2\x14.latitude.v1.OutcomeR\aoutcome\x12$\n" +
 	"\x0eretry_after_ms\x18\x05 \x01(\rR\fretryAfterMs\x12/\n" +
 	"\x06leader\x18\x06 \x01(\v2\x17.latitude.v1.LeaderHintR\x06leader\x12A\n" +
-	"\x0emissing_quorum\x18\a \x01(\v2\x1a.latitude.v1.MissingQuorumR\rmissingQuorum\"O\n" +
+	"\x0emissing_quorum\x18\a \x01(\v2\x1a.latitude.v1.MissingQuorumR\rmissingQuorum\x12#\n" +
+	"\rkeyspace_full\x18\b \x01(\bR\fkeyspaceFull\"O\n" +
 	"\x04Rate\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1b\n" +
 	"\tperiod_ms\x18\x02 \x01(\rR\bperiodMs\x12\x14\n" +

@@ -25,6 +25,7 @@ async fn only_a_user_who_may_read_or_monitor_a_keyspace_sees_its_size() -> Resul
     })
     .await?;
     ensure!(error.reason == Reason::ValueTooLarge && !error.message.contains("7777"), "{error}");
+    ensure!(error.is_keyspace_full, "{error:?}");
     // With `app`, she may always read a prefix.
     for (rights, expected) in [
         ("write", None),

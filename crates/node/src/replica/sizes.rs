@@ -104,14 +104,12 @@ impl Full {
             "the keyspace {name:?} is full and has kept growing, so at causal and eventual it accepts only removes \
              and touches: use level strict, {remedy}"
         );
-        Error::new(Reason::ValueTooLarge, message)
+        keyspace_full(message)
     }
 }
 
 /// The error of a write that would make a full keyspace larger. It omits the size, which a writer may have no right
 /// to see.
-///
-/// The reason is that of a full key. Clients of all releases know it, and none retries it.
 pub(crate) fn refusal(directory: &Directory, keyspace: KeyspaceId) -> Error {
     let record = directory.keyspaces().find(|record| record.id == keyspace);
     let name = record.map_or("(dropped)", |record| &record.name);
@@ -119,10 +117,14 @@ pub(crate) fn refusal(directory: &Directory, keyspace: KeyspaceId) -> Error {
         "the keyspace {name:?} is full, and this write would make it larger: {}",
         remedy(name)
     );
-    Error::new(Reason::ValueTooLarge, message)
+    keyspace_full(message)
 }
 
-/// The command line recognizes the error of a full keyspace by the flag.
+/// The reason is that of a full key. Clients of all releases know it, and none retries it.
+fn keyspace_full(message: String) -> Error {
+    Error { is_keyspace_full: true, ..Error::new(Reason::ValueTooLarge, message) }
+}
+
 fn remedy(name: &str) -> String {
     format!(
         "delete keys, or raise the limit with `latitude admin keyspace set {name} --max-size BYTES`. Deletes count \

@@ -24,7 +24,6 @@ use super::OnError;
 use super::tally::Tally;
 use super::window::Window;
 use super::write::time_until;
-use crate::failure::is_keyspace_full;
 use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, Row, VALUE_LEN_MAX, Value};
 
@@ -292,7 +291,7 @@ impl Pipeline<'_> {
 /// Whether the error is permanent and independent of the row, so that every later row would fail too.
 fn affects_every_row(error: &Error) -> bool {
     matches!(error.kind(), Kind::NotFound | Kind::Unimplemented)
-        || is_keyspace_full(error)
+        || error.is_keyspace_full
         || matches!(
             error.reason,
             Reason::KeyspaceChanged

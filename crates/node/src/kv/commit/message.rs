@@ -168,27 +168,44 @@ pub(super) async fn send<T: DeserializeOwned>(
     message: Message,
 ) -> Result<T, Error> {
     let response = kv.cluster.peers.transaction(node, encode(&message)).await?;
-    postcard::from_bytes::<Result<T, Error>>(&response)
+    decode_response(&response)
         .map_err(|error| Error::unknown(Reason::Unreachable, format!("{node}: {error}")))?
+}
+
+/// Encodes the result of a step. After an error follows [`Error::is_keyspace_full`].
+fn encode_response(result: &Result<Served, Error>) -> Bytes {
+    match result {
+        Ok(_) => encode(result),
+        Err(error) => encode(&(result, error.is_keyspace_full)),
+    }
+}
+
+fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<Result<T, Error>, PostcardError> {
+    let (result, rest) = postcard::take_from_bytes::<Result<T, Error>>(bytes)?;
+    Ok(result.map_err(|error| {
+        // 0.6.0 sends no flag, and fails a step with this reason only in a full keyspace.
+        let is_keyspace_full = error.reason == Reason::ValueTooLarge && rest != [0];
+        Error { is_keyspace_full, ..error }
+    }))
 }
 
 /// Serves a message from another node.
 pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardError> {
     Ok(match postcard::from_bytes(body)? {
-        Message::Step(call) => encode(&serve(kv, &call).await),
+        Message::Step(call) => encode_response(&serve(kv, &call).await),
         Message::StepWithSuffix(mut call, suffix) => {
             call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
-            encode(&serve(kv, &call).await)
+            encode_response(&serve(kv, &call).await)
         }
         Message::StepWithRoom(mut call, suffix, room) => {
             call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
             call.room = room;
-            encode(&serve(kv, &call).await)
+            encode_response(&serve(kv, &call).await)
         }
         Message::StepAfterReads(mut call, suffix, room) => {
             call.step.read_suffix(&suffix).map_err(PostcardError::custom)?;
             (call.room, call.checks_reads) = (room, true);
-            encode(&serve(kv, &call).await)
+            encode_response(&serve(kv, &call).await)
         }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
         Message::IsProceeding(id) => encode(&Ok::<_, Error>(kv.transactions.is_proceeding(&id))),
@@ -249,4 +266,24 @@ pub(super) fn replica_of(kv: &Kv, keyspace: KeyspaceId, key: &Key) -> Option<Rep
 
 fn encode(message: &impl Serialize) -> Bytes {
     latitude_range::encode_between(&[], message, 0).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_keyspace_is_recognized_in_the_responses_of_both_releases() {
+        let decoded = |bytes: &[u8]| decode_response::<()>(bytes).unwrap().unwrap_err();
+        let too_large = Error::new(Reason::ValueTooLarge, "no room");
+        let full = Error { is_keyspace_full: true, ..too_large.clone() };
+        for error in [&too_large, &full] {
+            let response = encode_response(&Err(error.clone()));
+            assert_eq!(decoded(&response), *error);
+            let at_old_node = postcard::from_bytes::<Result<(), Error>>(&response).unwrap();
+            assert_eq!(at_old_node, Err(too_large.clone()));
+        }
+        assert_eq!(decoded(&encode(&Err::<(), _>(too_large))), full);
+        assert_eq!(decoded(&encode(&Err::<(), _>(keyspace_dropped()))), keyspace_dropped());
+    }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_range::{Attempt, Step};
-use latitude_types::{Error, KeyspaceId, Reason};
+use latitude_types::{Error, KeyspaceId};
 use tokio::time::Instant;
 
 use super::{Phase, Round};
@@ -57,7 +57,7 @@ impl Round<'_> {
             }
         }
         let mut errors = self.replies.values().filter_map(|reply| reply.as_ref()?.as_ref().err());
-        errors.find(|error| error.reason != Reason::ValueTooLarge).cloned()
+        errors.find(|error| !error.is_keyspace_full).cloned()
     }
 
     /// Whether no further vote is needed, or one will not come.
@@ -66,11 +66,11 @@ impl Round<'_> {
         self.outcome().is_some() || failures > self.refused().count()
     }
 
-    /// The parts that a full keyspace has rejected. Other limits on sizes are checked earlier, or give a vote.
+    /// The parts that a full keyspace has rejected.
     fn refused(&self) -> impl Iterator<Item = &Part> {
         self.replies.iter().filter_map(|(part, reply)| {
             let error = reply.as_ref()?.as_ref().err()?;
-            (error.reason == Reason::ValueTooLarge).then_some(part)
+            error.is_keyspace_full.then_some(part)
         })
     }
 
