@@ -340,3 +340,17 @@ fn large_writes_take_turns_that_end_with_the_write_or_after_half_a_second() {
         Ok(())
     });
 }
+
+#[test]
+fn a_wait_for_compactions_shortens_the_wait_for_other_large_writes() {
+    play(with_small_budget(layout(15, 1)), split_at(&KEYS[1..]), async |script| {
+        // The throttle settles at 512 KiB/s, so it passes a write every 0.4 s.
+        script.on(|cluster| cluster.set_level0_files(1, 48)).await;
+        sleep(14 * SECOND).await;
+        script.on(|cluster| cluster.slow_disk(1, 100_000 * SECOND)).await;
+        // Each write takes the node's room for 0.5 s. Seven begin within three quarters of the timeout.
+        let counts = large_burst(script, 200 << 10, 4_400).await?;
+        ensure!(counts == [0, 9], "{counts:?}");
+        Ok(())
+    });
+}
