@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_waits_until_half_of_its_timeout_or_until_the_folds_have_stopped() {
+    async fn a_write_waits_until_its_time_in_queues_ends_or_until_the_folds_have_stopped() {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
         let (streams, range) = (streams(&engine), RangeId(7));
         streams.open_range(range, &origins(range, &[(HERE, 0)]), true);
@@ -171,9 +171,9 @@ mod tests {
             state.flow_control.gates.get_mut(&range).unwrap().enter(1_000, Instant::now())
         };
         assert!(enter().is_none(), "the fold has given credit");
-        for (timeout_ms, passes_at_ms) in [(200, 100), (10_000, 500)] {
-            let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-            streams.wait_for_credit(range, enter().unwrap(), deadline).await;
+        for (wait_ms, passes_at_ms) in [(100, 100), (10_000, 500)] {
+            let latest = Instant::now() + Duration::from_millis(wait_ms);
+            streams.wait_for_credit(range, enter().unwrap(), latest).await;
             assert_eq!(began.elapsed(), Duration::from_millis(passes_at_ms));
         }
         assert!(enter().is_none());
