@@ -22,6 +22,7 @@ pub mod judge;
 pub mod load;
 mod lossy_net;
 pub mod nemesis;
+pub mod preload;
 pub mod raw;
 mod record;
 pub mod report;

@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use latitude_testbed::{Defects, Disk, Hosts};
 
-/// The `latitude-preload` library, which is built next to this program.
-const LIBRARY: &str = "liblatitude_preload.so";
-
 /// The available fault injection features.
 pub(crate) struct Machine {
     /// `None`: all nodes are on loopback.
@@ -49,12 +46,7 @@ impl Machine {
 async fn library(dir: &Path, program: &Path) -> Result<PathBuf> {
     ensure!(cfg!(target_os = "linux"), "it needs Linux");
     let own = std::env::current_exe().context("cannot find the path of this program")?;
-    // Cargo copies the library out of its build directory only if the command names its package.
-    let builds = std::fs::read_dir(own.with_file_name("build").join("latitude-preload"));
-    let built =
-        builds.into_iter().flatten().flatten().map(|it| it.path().join("out").join(LIBRARY));
-    let dated = built.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)));
-    let library = dated.max().map_or_else(|| own.with_file_name(LIBRARY), |(_, path)| path);
+    let library = latitude_jepsen::preload::library_beside(&own);
     Defects::probe(&library, program, dir).await?;
     Ok(library)
 }

@@ -5,6 +5,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
+use latitude_jepsen::preload::library_beside;
+
 const RUN: &str = "--workload set --nemesis power --skip-syncs --nodes 3 --rate 100 \
                    --time 16 --quiet-time 4 --fault-time 3";
 
@@ -13,7 +15,7 @@ const RUN: &str = "--workload set --nemesis power --skip-syncs --nodes 3 --rate 
 fn skipped_syncs_are_detected_after_a_power_failure() {
     let dir = tempfile::tempdir().unwrap();
     let mut harness = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"));
-    let library = Path::new(harness.get_program()).with_file_name("deps/liblatitude_preload.so");
+    let library = library_beside(Path::new(harness.get_program()));
     assert!(library.is_file(), "{} is missing: use `cargo xtask test`", library.display());
     harness.args(RUN.split_whitespace()).arg("--dir").arg(dir.path().join("run"));
     let output = harness.output().unwrap();

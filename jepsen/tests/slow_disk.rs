@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use latitude_jepsen::preload::library_beside;
 use latitude_jepsen::raw::{Raw, command, put};
 use latitude_rpc::pb::v1;
 use latitude_testbed::{ClusterBuilder, EU};
@@ -15,9 +16,8 @@ const DEADLINE: Duration = Duration::from_millis(500);
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the preload library of Linux")]
 async fn a_write_is_answered_by_its_deadline_while_the_clock_waits_for_the_disk() {
-    let programs = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).parent().unwrap();
-    let (latitude, library) =
-        (programs.join("latitude"), programs.join("deps/liblatitude_preload.so"));
+    let latitude = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).with_file_name("latitude");
+    let library = library_beside(&latitude);
     for built in [&latitude, &library] {
         assert!(built.is_file(), "{} is missing: use `cargo xtask test`", built.display());
     }
