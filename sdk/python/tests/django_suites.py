@@ -93,7 +93,9 @@ class AsyncTwins:
 
 class AsyncCache(Cache):
     def setUp(self) -> None:
-        self.enterContext(mock.patch.object(cache_suite, "cache", AsyncTwins()))
+        # These tests call the async forms themselves.
+        if "_async_uses_" not in self.id():
+            self.enterContext(mock.patch.object(cache_suite, "cache", AsyncTwins()))
 
 
 class CacheLimits(SimpleTestCase):

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from .. import ops
@@ -116,30 +115,6 @@ class LatitudeCache(BaseCache):
     def clear(self) -> None:
         """Deletes the entries of all caches in the keyspace. It can miss the latest writes of other processes."""
         self._call(lambda db: db.delete_prefix(_PREFIX))
-
-    # Django's own async forms of these calls do not use the methods above. Its `aincr` is not even atomic.
-
-    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        return await sync_to_async(self.get_many)(keys, version)
-
-    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
-        return await sync_to_async(self.has_key)(key, version)
-
-    async def aset_many(
-        self, data: Mapping[Any, Any], timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
-    ) -> list[Any]:
-        return await sync_to_async(self.set_many)(data, timeout, version)
-
-    async def aget_or_set(
-        self, key: Any, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
-    ) -> Any:
-        return await sync_to_async(self.get_or_set)(key, default, timeout, version)
-
-    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        return await sync_to_async(self.incr)(key, delta, version)
-
-    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        await sync_to_async(self.delete_many)(keys, version)
 
     def _name(self, key: Any, version: int | None) -> bytes:
         name = _PREFIX + self.make_and_validate_key(key, version).encode(errors="surrogatepass")
