@@ -3,10 +3,9 @@
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
-import { clearInterval, setInterval } from "node:timers";
 
 import { fixtureAddresses } from "./url.js";
-import { within } from "./wait.js";
+import { real, within } from "./wait.js";
 
 // Above the program's own limits, whose errors are more precise.
 const REPLY_MS = 120_000;
@@ -17,7 +16,7 @@ export class Fixture {
   readonly #child: ChildProcessWithoutNullStreams;
   readonly #lines: AsyncIterator<string, undefined>;
   readonly #closed: Promise<unknown>;
-  readonly #ticker = setInterval(runFakeTicks, FAKE_TICK_MS).unref();
+  readonly #ticker = real.setInterval(runFakeTicks, FAKE_TICK_MS).unref();
   #errors = "";
   #addresses: string[] = [];
 
@@ -58,7 +57,7 @@ export class Fixture {
     this.#child.stdin.destroy();
     if (this.#child.pid) this.#child.kill();
     await within(this.#closed, REPLY_MS);
-    clearInterval(this.#ticker);
+    real.clearInterval(this.#ticker);
   };
 
   async #receive<T>(failure: string): Promise<T> {

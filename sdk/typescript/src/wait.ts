@@ -1,7 +1,7 @@
 /** Clocks, and waits that end at a timeout or an abort. Times are in milliseconds. */
 
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setImmediate, setTimeout } from "node:timers";
+import { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } from "node:timers";
 
 import { cancelled } from "./errors.js";
 
@@ -13,6 +13,8 @@ export const real = {
   wall: Date.now,
   setTimeout,
   clearTimeout,
+  setInterval,
+  clearInterval,
   setImmediate,
 };
 
