@@ -26,10 +26,17 @@ export class KeyvLatitude extends EventEmitter {
   readonly opts = { dialect: "etcd" };
   readonly #database: Database;
   #namespace: string | undefined;
+  #servesKeyv6 = false;
 
   constructor(options: string | KeyvLatitudeOptions) {
     super();
     this.#database = new Database(typeof options === "string" ? { url: options } : { ...options }, "keyv");
+  }
+
+  /** Tells Keyv 6 to pass TTLs instead of expiry times. Keyv 5 never asks, which tells the two apart. */
+  get capabilities(): { expires: false } {
+    this.#servesKeyv6 = true;
+    return { expires: false };
   }
 
   /** Keyv sets it. Each namespace has its own prefix. */
@@ -59,6 +66,15 @@ export class KeyvLatitude extends EventEmitter {
     return (await this.#run((db) => read(db, stored))).map(({ value }) => text(value) as Value | undefined);
   }
 
+  async has(key: string): Promise<boolean> {
+    return (await this.hasMany([key])).every(Boolean);
+  }
+
+  /** Keyv 6 leaves namespaces to the store only if it has this method, `has` and `deleteMany`. */
+  async hasMany(keys: string[]): Promise<boolean[]> {
+    return (await this.getMany(keys)).map((value) => value !== undefined);
+  }
+
   /** A TTL of 0 or less deletes the key. A value that is too large deletes it too, and is an error. */
   async set(key: string, value: unknown, ttl?: number): Promise<boolean> {
     await this.setMany([{ key, value, ttl }]);
@@ -81,13 +97,16 @@ export class KeyvLatitude extends EventEmitter {
     return entries.map(() => true);
   }
 
-  /** Returns whether the key existed. There is no `deleteMany`, because Keyv 5 and 6 expect different results from it. */
+  /** Returns whether the key existed. */
   async delete(key: string): Promise<boolean> {
-    const stored = this.#prefix + key;
-    const found = await this.#run((db) => read(db, [stored]));
-    // An absent key is deleted too, because a write from another region may be in flight.
-    await this.#run(async (db) => succeeded(await db.batch([ops.delete(stored)])));
-    return found.every(({ exists }) => exists);
+    return (await this.#delete([key])).every(Boolean);
+  }
+
+  /** Returns whether each key existed. Keyv 5 expects one boolean for all of them instead. */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any
+  async deleteMany(keys: string[]): Promise<any> {
+    const existed = await this.#delete(keys);
+    return this.#servesKeyv6 ? existed : existed.every(Boolean);
   }
 
   /** Deletes the keys of the namespace. It needs a quorum, and can miss the latest writes of other processes. */
@@ -107,6 +126,14 @@ export class KeyvLatitude extends EventEmitter {
   /** Closes the connection, unless another store uses it. A later call connects again. */
   async disconnect(): Promise<void> {
     await this.#database.close();
+  }
+
+  async #delete(keys: string[]): Promise<boolean[]> {
+    const existed = await this.hasMany(keys);
+    // An absent key is deleted too, because a write from another region may be in flight.
+    const deletes = keys.map((key) => ops.delete(this.#prefix + key));
+    await this.#run(async (db) => succeeded(await db.batch(deletes)));
+    return existed;
   }
 
   /** A cache may miss earlier writes, so a call is repeated once in the client's new session. */

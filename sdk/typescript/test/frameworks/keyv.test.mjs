@@ -82,6 +82,8 @@ test("Keyv 6 reads, writes, expires, lists and clears the keys of its own namesp
   expect([await keyv.has("b"), await keyv.delete("b"), await keyv.has("b")]).toEqual([true, true, false]);
   expect(await Array.fromAsync(keyv.iterator())).toEqual([["a", 1], ["k", { n: 1 }]]);
   expect(await keyv.deleteMany(["a", "none"])).toEqual([true, false]);
+  await new Keyv6({ store: makeStore() }).clear();
+  expect(await keyv.hasMany(["k", "a"])).toEqual([true, false]);
   await keyv.clear();
   expect([await keyv.get("k"), await other.get("k")]).toEqual([undefined, "other"]);
 });
