@@ -101,10 +101,10 @@ fn a_key_expires_on_time_after_a_split_and_a_move_of_its_leader() {
 fn v8_a_key_expires_at_a_leader_that_lost_power_while_it_installed_a_snapshot() {
     for step in [Step::Mark, Step::Replace] {
         play(layout(4, 3), split_at(&[]), async move |script| {
-            // The balancer returns the leadership to this node.
+            // The balancer returns the leadership to this node, but only 15 s after its second crash.
             let [late, ..] = script.nodes_of("k").await?;
             script.on(move |cluster| cluster.crash(late, Crash::Killed)).await;
-            let expiry = put_for(script, "k", 25 * SECOND).await?;
+            let expiry = put_for(script, "k", 40 * SECOND).await?;
             script.purge_log("filler").await?;
             script.on(move |cluster| (cluster.crash_at(step, 1), cluster.restart(late))).await;
             script.until("the node loses power", move |cluster| !cluster.is_up(late)).await?;
