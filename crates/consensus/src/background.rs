@@ -67,7 +67,7 @@ impl Work {
 pub struct BackgroundBudget {
     bytes_per_second: AtomicU64,
     /// Serves the callers of each kind in order.
-    turns: [tokio::sync::Mutex<()>; KINDS],
+    queues: [tokio::sync::Mutex<()>; KINDS],
     accounts: Mutex<Accounts>,
 }
 
@@ -96,7 +96,7 @@ impl BackgroundBudget {
     pub fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second: bytes_per_second.max(1).into(),
-            turns: Default::default(),
+            queues: Default::default(),
             accounts: Mutex::default(),
         }
     }
@@ -113,7 +113,7 @@ impl BackgroundBudget {
 
     /// Waits until the earlier bytes of this kind are paid, and then charges these. A cancelled call charges nothing.
     pub async fn spend(&self, work: Work, bytes: usize) {
-        let _turn = self.turns[work as usize].lock().await;
+        let _first = self.queues[work as usize].lock().await;
         while let Some(pause) = self.next_pause(work) {
             sleep(pause).await;
             self.accounts.lock().waited[work as usize] += pause;

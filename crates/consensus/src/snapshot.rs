@@ -4,7 +4,7 @@
 //!   leader                                            follower
 //!   ──────                                            ────────
 //!   follower needs purged entries
-//!   waits for its turn on this node (one at a time)
+//!   waits for this node's slot (one at a time)
 //!   engine snapshot: header, rows in order
 //!        │  begin ──────────────────────────────────▶ stage a set of rows outside the store
 //!        │  chunk, chunk, ... (paced, 4 in flight) ──▶   ... each one verified
@@ -13,7 +13,7 @@
 //!
 //! Building a snapshot costs nothing, because Raft only gets a placeholder. The engine snapshot is taken when
 //! the transfer starts, and its applied row gives its log position. That position may be later than the
-//! placeholder's, but never earlier. A transfer pins no data while it waits for its turn.
+//! placeholder's, but never earlier. A transfer pins no data while it waits for the slot.
 //!
 //! A transfer survives a broken connection or a timeout: both ends keep their state for [`RESUMABLE_FOR`], and
 //! the sender repeats the parts that had no reply. It starts over after a restart of either node, or under

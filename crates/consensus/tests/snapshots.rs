@@ -387,7 +387,7 @@ async fn progress_shows_a_snapshot_that_is_queued_interrupted_or_failing() {
     let states = || progress().iter().map(|snapshot| snapshot.state).collect::<Vec<_>>();
     assert!(matches!(progress()[0].percent, Some(30..=60)), "{:?}", progress());
     tokio::select! {
-        _ = Box::pin(cluster.group(1).create_replica(token, NEW)) => panic!("it waits for its turn"),
+        _ = Box::pin(cluster.group(1).create_replica(token, NEW)) => panic!("it waits for the slot"),
         () = async {
             sleep(Duration::from_millis(10)).await;
             assert_eq!(states(), [SnapshotState::Sending, SnapshotState::Queued]);

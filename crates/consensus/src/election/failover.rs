@@ -50,7 +50,7 @@ impl Group {
         if successor != self.replica() {
             let (peer, wait) =
                 (self.network.peer(successor, Class::Raft), self.settings().vote_timeout());
-            // If the message is lost, that voter still campaigns when its own turn comes.
+            // If the message is lost, that voter still campaigns once it is next in line.
             drop(peer.call(RPCTypes::TransferLeader, Class::Raft, &(&request).into(), wait));
             return Ok(());
         }

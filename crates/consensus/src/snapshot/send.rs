@@ -48,8 +48,8 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     let requested_at = applied.await.map_err(failed)?.0.map_or(0, |id| id.index);
     let attempt = snapshots.attempts.begin(*range, peer.target);
     // One at a time, so that a snapshot competes only with the log.
-    let turn = Arc::clone(&snapshots.outgoing).acquire_owned().await;
-    let turn = turn.map_err(|_| transfer_error("the node has stopped sending snapshots"))?;
+    let slot = Arc::clone(&snapshots.outgoing).acquire_owned().await;
+    let slot = slot.map_err(|_| transfer_error("the node has stopped sending snapshots"))?;
     attempt.enter(SnapshotState::Starting);
     let mut transfer = Transfer {
         attempt,
@@ -57,7 +57,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
         vote,
         number: snapshots.next(),
         requested_at,
-        permit: Permit::Turn { _held: turn },
+        permit: Permit::Slot { _held: slot },
         begun: false,
         in_flight: VecDeque::new(),
     };
@@ -97,9 +97,9 @@ struct Transfer<'p> {
 
 /// The right of a transfer to hold an engine snapshot.
 enum Permit {
-    /// The node's turn.
-    Turn { _held: OwnedSemaphorePermit },
-    /// The transfer was interrupted, and has passed on its turn. It shares the rate limit with later transfers.
+    /// The node's only slot for a running transfer.
+    Slot { _held: OwnedSemaphorePermit },
+    /// The transfer was interrupted, and has passed on the slot. It shares the rate limit with later transfers.
     Interrupted { _held: OwnedSemaphorePermit },
     /// All rows are staged, and the engine snapshot is released.
     Released,
@@ -171,7 +171,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Fails if the log has lost entries that must follow the snapshot, while the transfer waited for its turn
+    /// Fails if the log has lost entries that must follow the snapshot, while the transfer waited for the slot
     /// or for a connection. The receiver would need another snapshot at once.
     fn check_log(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
         let store = &self.peer.network.store;
@@ -239,7 +239,7 @@ impl Transfer<'_> {
     ) -> Result<Response, Failure> {
         let ReplicaStore { range, snapshots, .. } = &self.peer.network.store;
         let to = self.peer.target;
-        if matches!(self.permit, Permit::Turn { .. }) {
+        if matches!(self.permit, Permit::Slot { .. }) {
             // A node that stays down must not delay the snapshots for other nodes.
             let Ok(permit) = Arc::clone(&snapshots.interrupted).try_acquire_owned() else {
                 return Err(error.into());
