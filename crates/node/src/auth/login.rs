@@ -110,8 +110,8 @@ impl Logins {
             let message = "the node is busy checking other passwords: retry, or use a token";
             Error::new(Reason::TooManyRequests, message).retry_after(QUEUE_TIMEOUT)
         };
-        let turn = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checker).lock_owned()).await;
-        let mut checker = turn.map_err(|_| busy())?;
+        let locked = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checker).lock_owned()).await;
+        let mut checker = locked.map_err(|_| busy())?;
         // Use a separate task, so that cancelling the call neither releases the lock nor avoids the failure
         // count and the access log.
         let checked =

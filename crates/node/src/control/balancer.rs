@@ -342,8 +342,8 @@ fn transfer_target(
     let directory = control.cluster.catalog.current();
     let record = directory.range(handle.id()).unwrap_or(&handle.record);
     // Equal voters share the ranges. Otherwise the balancer would move half of them again.
-    let turn = handle.id().0.checked_rem(voters.len() as u64)?;
-    voters.rotate_left(turn as usize);
+    let offset = handle.id().0.checked_rem(voters.len() as u64)?;
+    voters.rotate_left(offset as usize);
     voters.sort_by_cached_key(|voter| {
         let rank = preference::rank(&directory, record, voter.node);
         let rank_first = (cause == TransferCause::Balance).then_some(rank);

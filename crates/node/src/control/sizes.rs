@@ -27,8 +27,8 @@ pub(super) struct Counts {
     last: Mutex<BTreeMap<RangeId, Count>>,
     /// The keyspaces that a task is counting.
     running: Mutex<BTreeSet<KeyspaceId>>,
-    /// These tasks take turns, so that they share one pace, and a large keyspace does not delay a small one.
-    turn: tokio::sync::Mutex<()>,
+    /// Held for one step and its pause. So these tasks share one pace, and a large keyspace does not delay a small one.
+    stepping: tokio::sync::Mutex<()>,
 }
 
 /// The state of a replica at one moment.

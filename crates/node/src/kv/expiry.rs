@@ -11,10 +11,10 @@
 //! that are still there a second later.
 
 mod hints;
+mod locked;
 mod origins;
 mod orphans;
 mod pace;
-mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +30,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::hints::{Budget, Due};
+use self::locked::expire_after_locks;
 use self::origins::Origins;
 use self::pace::{Pace, Settled};
-use self::turn::expire_after_locks;
 use super::{Kv, quorum};
 use crate::kv::deadlines::Wait;
 use crate::replica::handle::Replica;

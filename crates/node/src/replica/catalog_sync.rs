@@ -284,7 +284,7 @@ impl Poller<'_> {
         if offered <= known() {
             return Some(());
         }
-        // Only a node that has just replied gets a turn, so an unreachable one does not hold the lock.
+        // Only a node that has just replied takes the lock, so an unreachable one does not hold it.
         let mut fetched = self.fetched.lock().await;
         self.install(&mut fetched, node, reply)?;
         if offered > known() {

@@ -3,7 +3,7 @@
 //! ```text
 //!   entries applied here ─┐                  replicas that are   one list for each peer     a quorum with the leader
 //!   pings of peers ───────┼─▶ newest commit ─▶ behind it ───────▶ "is this still the end?" ─▶ agrees: closed
-//!   floors in use ────────┘                    take turns
+//!   floors in use ────────┘                    in rotation
 //! ```
 //!
 //! A session's write puts it ahead of every idle range. Without this job, each of them would need its leader for the
@@ -234,7 +234,7 @@ mod tests {
         (1..=count).map(RangeId).collect()
     }
 
-    /// The passes in which all ranges get a turn, if they stay due and the first ones were read.
+    /// The passes in which all ranges are visited, if they stay due and the first ones were read.
     fn passes(read: u64, count: u64) -> Vec<Vec<RangeId>> {
         let (mut rotation, mut passes) = (Rotation::default(), Vec::<Vec<RangeId>>::new());
         while BTreeSet::from_iter(passes.concat()).len() < count as usize {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_unread_ranges_get_a_turn_each_second_and_more_cost_no_more() {
+    fn a_thousand_unread_ranges_are_visited_each_second_and_more_cost_no_more() {
         assert_eq!(passes(0, UNREAD_MAX as u64).len(), 1);
         assert_eq!(PASS_EVERY * passes(0, 1_000).len() as u32, Duration::from_millis(1_050));
         assert!(passes(0, 3_844).iter().all(|due| due.len() == UNREAD_MAX));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_are_not_due_take_no_turn() {
+    fn ranges_that_are_not_due_are_skipped() {
         let is_due = |range: &RangeId| range.0.is_multiple_of(500);
         let due = Rotation::default().next(Vec::new(), ranges(1_000), |range| *range, is_due);
         assert_eq!(due, [RangeId(500), RangeId(1_000)]);

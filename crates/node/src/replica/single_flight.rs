@@ -130,10 +130,10 @@ mod tests {
         let calls = Arc::new(AtomicU32::new(0));
         let count = Arc::clone(&calls);
         let (flight, run) = SingleFlight::new((), move || {
-            let turn = count.fetch_add(1, Ordering::Relaxed);
+            let run = count.fetch_add(1, Ordering::Relaxed);
             async move {
                 sleep(TAKES).await;
-                Ok(turn)
+                Ok(run)
             }
             .boxed()
         });

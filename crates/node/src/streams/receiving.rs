@@ -68,7 +68,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
 
 /// Follows one origin's stream: directly, or through relays while the origin is unreachable.
 async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
-    let mut turn = 0;
+    let mut attempt = 0;
     // The ranges that each sender last refused. The next subscription at that sender omits them.
     let mut refusals: BTreeMap<NodeId, BTreeSet<RangeId>> = BTreeMap::new();
     loop {
@@ -79,13 +79,13 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
             false => relays(&replicas, origin, &ranges),
         };
         // The origin stays in the rotation, because liveness information lags.
-        let (via, mut ranges) = match turn % (relays.len() + 1) {
+        let (via, mut ranges) = match attempt % (relays.len() + 1) {
             0 => (origin, ranges),
             relay => relays[relay - 1].clone(),
         };
         let skipped = refusals.remove(&via).unwrap_or_default();
         ranges.retain(|range| !skipped.contains(range));
-        turn += 1;
+        attempt += 1;
         if !ranges.is_empty() {
             let (left_out, splits) = (skipped.clone(), streams.state().splits);
             let ended =
@@ -95,7 +95,7 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
                 // Subscribe again immediately: readers of the child wait for its stream. A refusal may have
                 // concerned other keys.
                 state.refused_below.retain(|(of, _), _| *of != origin);
-                turn -= 1;
+                attempt -= 1;
                 continue;
             }
             match ended {
@@ -103,7 +103,7 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
                     // Retry the same sender with the remaining ranges.
                     refused.extend(left_out);
                     refusals.insert(via, refused);
-                    turn -= 1;
+                    attempt -= 1;
                 }
                 Ok(None) => {}
                 Err(error) => tracing::debug!(%origin, %via, %error, "a subscription ended"),

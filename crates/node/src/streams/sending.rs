@@ -253,7 +253,7 @@ impl Streams {
                 return (self.state().frontier.durable(), nudge);
             }
             // A nudge may have arrived while no pull was waiting: after the last stretch, and before this
-            // pull's turn.
+            // pull began to wait.
             if !self.is_nudged(from) {
                 tokio::select! {
                     biased;

@@ -68,7 +68,7 @@ struct Scanner {
     host: Arc<Host>,
     budget: Arc<BackgroundBudget>,
     /// One scan runs at a time, because its cost is known only afterwards.
-    turn: Mutex<()>,
+    scanning: Mutex<()>,
 }
 
 /// The result of a step that was in flight.
@@ -85,7 +85,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     let scanner = Arc::new(Scanner {
         host: Arc::clone(&replicas.host),
         budget: Arc::clone(replicas.shared.background()),
-        turn: Mutex::new(()),
+        scanning: Mutex::new(()),
     });
     let mut visits = Visits::default();
     let mut pending = FuturesUnordered::new();
@@ -204,13 +204,13 @@ async fn scan(
     sweep: Sweep,
     keeping: Keeping,
 ) -> Outcome {
-    let Scanner { host, budget, turn } = &*scanner;
+    let Scanner { host, budget, scanning } = &*scanner;
     let engine = &host.engine;
     let (range, store, planned) =
         (handle.id(), Arc::clone(engine), keeping.apply(sweep.clone(), now));
     let plan =
         move || Reader::new(range, &*store.snapshot_in(Tier::Bulk))?.plan_sweep(now, &planned);
-    let turn = turn.lock().await;
+    let scanning = scanning.lock().await;
     budget.spend(Work::Sweep, 0).await;
     let scanned = offload(&**engine, Lane::Background, plan).await;
     if let Ok(plan) = &scanned {
@@ -218,10 +218,10 @@ async fn scan(
         let scans = if plan.changes() == 0 { 1 } else { 2 };
         budget.charge(Work::Sweep, scans * plan.bytes());
     }
-    drop(turn);
+    drop(scanning);
     match scanned {
         Ok(plan) if plan.changes() == 0 => Outcome::Swept(Box::new(plan)),
-        // The scan may have waited long for its turn.
+        // The scan may have waited long for the other scans.
         Ok(plan) => match propose(&handle, keeping.apply(sweep, host.clock.estimate())).await {
             true => Outcome::Swept(Box::new(plan)),
             false => Outcome::Failed,

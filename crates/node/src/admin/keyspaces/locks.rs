@@ -38,19 +38,19 @@ pub(crate) fn record(name: &str) -> Option<KeyspaceRecord> {
     })
 }
 
-/// Creates the keyspace unless it exists. `turn` lets one of this node's requests do that at a time.
+/// Creates the keyspace unless it exists. `creating` lets one of this node's requests do that at a time.
 pub(crate) async fn create(
     kv: &Arc<Kv>,
     keyspace: KeyspaceRecord,
-    turn: &Arc<Mutex<()>>,
+    creating: &Arc<Mutex<()>>,
     deadline: Instant,
 ) -> Result<(), Error> {
     let name = keyspace.name.clone();
     let created = async {
-        let (turn, kv) = (Arc::clone(turn).lock_owned().await, Arc::clone(kv));
+        let (guard, kv) = (Arc::clone(creating).lock_owned().await, Arc::clone(kv));
         // In a task, so that clients with short timeouts do not start the creation again and again.
         let task = spawn_detached("keyspace for locks", async move {
-            let _turn = turn;
+            let _guard = guard;
             create_unless_known(&kv, keyspace).await
         });
         task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))

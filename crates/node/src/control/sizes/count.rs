@@ -28,7 +28,7 @@ pub(super) async fn live_bytes(
 ) -> Result<u64> {
     let (mut sum, mut next) = (0, Some(Scan::from(base::value_span(keyspace, keys))));
     while let Some(rows) = next {
-        let _turn = control.counts.turn.lock().await;
+        let _stepping = control.counts.stepping.lock().await;
         let (began, engine) = (Instant::now(), Arc::clone(&control.host.engine));
         let (bytes, rest) = offload(&*control.host.engine, Lane::Background, move || {
             step(&*engine, value_type, rows)

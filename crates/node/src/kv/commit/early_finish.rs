@@ -82,9 +82,9 @@ impl Serving<'_> {
         spans: &SpanSet,
     ) -> Result<Written, Error> {
         loop {
-            let turn = self.behind_prepare(&operation, keys, spans);
+            let queued = self.behind_prepare(&operation, keys, spans);
             let late = |_| Refusal::NotPrepared.into_error();
-            let _slot = timeout_at(self.give_up_at(), turn).await.map_err(late)??;
+            let _slot = timeout_at(self.give_up_at(), queued).await.map_err(late)??;
             let written = self.finish(operation.clone()).await?;
             if written.reply.result.is_ok() && !written.reply.duplicate {
                 self.kv.host.metrics.early_finishes.inc();

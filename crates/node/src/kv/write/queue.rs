@@ -1,4 +1,4 @@
-//! Proposes a write in its [turn](crate::replica::lock_queue) at the locks of transactions.
+//! Proposes a write once nothing blocks it in the [queue](crate::replica::lock_queue) at the locks of transactions.
 //!
 //! A write that waits for a younger transaction settles it. So the oldest transaction of a cycle always proceeds. It
 //! settles an older one only if that is [overdue](crate::kv::commit::overdue).
@@ -55,7 +55,7 @@ struct Progress {
 }
 
 impl Serving<'_> {
-    /// Whether a plain write should wait for its turn. If that misses a lock, apply refuses the write.
+    /// Whether a plain write should wait in the queue. If that misses a lock, apply refuses the write.
     pub(super) fn may_meet_locks(&self, key: &Key, must_fold: &OriginTimestamps) -> bool {
         let locks = self.handle.group.locks();
         let locks = locks.borrow();
