@@ -220,8 +220,8 @@ impl Watch {
     }
 
     /// Counts a small frame with events of its own polls. Returns the earliest time for the next frame, if that must wait.
-    pub(crate) fn next_turn(&self) -> Option<Instant> {
-        self.kv.watches.pace.next_turn(1)
+    pub(crate) fn next_frame_at(&self) -> Option<Instant> {
+        self.kv.watches.pace.next_frame_at(1)
     }
 
     /// Returns the next frame within a second. Cancel-safe.

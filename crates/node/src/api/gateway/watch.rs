@@ -103,9 +103,9 @@ impl GuardedWatch {
         self.watch.has_large_backlog()
     }
 
-    /// See [`Watch::next_turn`].
-    pub(crate) fn next_turn(&self) -> Option<Instant> {
-        self.watch.next_turn()
+    /// See [`Watch::next_frame_at`].
+    pub(crate) fn next_frame_at(&self) -> Option<Instant> {
+        self.watch.next_frame_at()
     }
 
     /// The keyspace of the watched keys.

@@ -1,6 +1,6 @@
 //! Spaces the frames of a node's watches once they would use much of its CPU.
 //!
-//! A frame costs about the same for one event as for several. A watch that waits for its turn sends the events of that
+//! A frame costs about the same for one event as for several. A watch that is delayed sends the events of that
 //! time together, and leaves the CPU to the other watches and to the writes. Only the frame after one with events waits.
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) struct Pace(Mutex<Option<Instant>>);
 
 impl Pace {
     /// Counts small frames with events. Returns the earliest time for the next frames of their watches, if they must wait.
-    pub(super) fn next_turn(&self, frames: usize) -> Option<Instant> {
+    pub(super) fn next_frame_at(&self, frames: usize) -> Option<Instant> {
         let (cores, now) = (Handle::current().metrics().num_workers(), Instant::now());
         let wait = self.count(frames, cores, now);
         (!wait.is_zero()).then(|| now + wait)

@@ -214,8 +214,8 @@ impl Watch {
             if !has_reader {
                 break;
             }
-            if is_paced && let Some(turn) = shared.pace.next_turn(readers) {
-                sleep_until(turn).await;
+            if is_paced && let Some(due) = shared.pace.next_frame_at(readers) {
+                sleep_until(due).await;
             }
         }
         sender.send_modify(Recent::clear);
