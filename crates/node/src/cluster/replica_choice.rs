@@ -13,6 +13,9 @@ use std::time::Duration;
 use latitude_types::NodeId;
 use tokio::time::Instant;
 
+/// Smaller differences in distance must not move a watch or the reads of a moment back and forth.
+pub(crate) const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
+
 /// A node's view of all nodes, including itself.
 pub(crate) trait Distances {
     /// The round trip to a node, or `None` if it is unreachable.

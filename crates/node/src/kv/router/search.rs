@@ -21,11 +21,10 @@ use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
-use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
+use crate::cluster::replica_choice::{Backoff, DISTANCE_PRECISION, ReplicaChoice};
 use crate::kv::deadlines::{Wait, give_up_at};
 use crate::kv::quorum;
 use crate::kv::request::Request;
-use crate::kv::watch::poll::DISTANCE_PRECISION;
 use crate::replica::handle::{Replica, no_quorum};
 
 /// The pauses between rounds.

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::passed::Passed;
 use super::poll::{self, Close, Poll, Polled, Purpose};
 use super::{Watch, least_mark};
-use crate::cluster::replica_choice::{Backoff, ReplicaChoice};
+use crate::cluster::Cluster;
+use crate::cluster::replica_choice::{Backoff, DISTANCE_PRECISION, ReplicaChoice};
 
 /// The approximate size of a frame, and of a poll that fetches one.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
@@ -172,7 +173,7 @@ impl Cursor {
         range: Option<&RangeRecord>,
     ) -> BoxFuture<'static, (Self, Result<Polled, Error>)> {
         self.choice.expire_failures(AVOID_FOR, Instant::now());
-        let node = range.and_then(|range| poll::nearest(&watch.kv.cluster, range, &self.choice));
+        let node = range.and_then(|range| nearest(&watch.kv.cluster, range, &self.choice));
         self.is_open &= node == self.node;
         self.is_local_level = !watch.level.writes_through_log();
         self.node = node;
@@ -261,4 +262,15 @@ impl Cursor {
             self.choice.failed(node, Instant::now());
         }
     }
+}
+
+/// The nearest candidate with a replica of the range. A replica that is leaving comes last.
+fn nearest(cluster: &Cluster, range: &RangeRecord, choice: &ReplicaChoice) -> Option<NodeId> {
+    let own = cluster.node().ok()?;
+    let staying = range.voters.iter().chain(&range.learners).map(|replica| replica.node);
+    let all = range.replicas().map(|replica| replica.node);
+    choice
+        .first(cluster, staying.clone().find(|node| *node == own))
+        .or_else(|| choice.nearest(cluster, staying, DISTANCE_PRECISION))
+        .or_else(|| choice.nearest(cluster, all, DISTANCE_PRECISION))
 }

@@ -1,4 +1,4 @@
-//! A poll asks a replica for the changes of some keys after their marks. Watches and reads at one moment use it.
+//! A poll asks a replica for the changes of some keys after their marks. Watches use it, and so do the reads of 0.6 nodes.
 //!
 //! ```text
 //!   find the replica ─▶ close a timestamp, wait for the session and locks ─▶ step ─▶ nothing new? wait, and step again
@@ -13,7 +13,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::TransportError;
 use latitude_consistency::Token;
-use latitude_directory::RangeRecord;
 use latitude_range::{Budget, Change, PostcardError, Since};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{MESSAGE_LEN_MAX, ToWire};
@@ -28,8 +27,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::passed::{self, Passed};
 use super::step::{Step, step};
 use super::unfolded::Folds;
-use crate::cluster::Cluster;
-use crate::cluster::replica_choice::ReplicaChoice;
 use crate::kv::deadlines::Wait;
 use crate::kv::read::locks;
 use crate::kv::request::PolledKeys;
@@ -45,8 +42,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECKS_MAX: u32 = 5;
 /// How long a poll waits for a closed timestamp or for its session.
 const PREPARE_TIMEOUT: Wait = Wait { fixed: Duration::from_secs(2), round_trips: 4 };
-/// Smaller differences in distance must not move a watch back and forth.
-pub(crate) const DISTANCE_PRECISION: Duration = Duration::from_millis(10);
 /// How long a poll waits for the child of a split to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -188,21 +183,6 @@ impl Polled {
             _ => session.observe_deps(&deps),
         }
     }
-}
-
-/// The nearest candidate with a replica of the range. A replica that is leaving comes last.
-pub(crate) fn nearest(
-    cluster: &Cluster,
-    range: &RangeRecord,
-    choice: &ReplicaChoice,
-) -> Option<NodeId> {
-    let own = cluster.node().ok()?;
-    let staying = range.voters.iter().chain(&range.learners).map(|replica| replica.node);
-    let all = range.replicas().map(|replica| replica.node);
-    choice
-        .first(cluster, staying.clone().find(|node| *node == own))
-        .or_else(|| choice.nearest(cluster, staying, DISTANCE_PRECISION))
-        .or_else(|| choice.nearest(cluster, all, DISTANCE_PRECISION))
 }
 
 /// Runs a poll on a node, which may be this one.
