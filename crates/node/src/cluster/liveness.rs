@@ -115,35 +115,6 @@ impl Cluster {
         interval(&self.host).min(PING_INTERVAL_MAX)
     }
 
-    /// Updates the set of suspected peers, discards the suspicions that those peers have reported, and sends a changed
-    /// set to the others. Returns the next time at which silence alone would add a suspect.
-    pub(super) fn update_suspects(&self, awake_since: Instant) -> Option<Instant> {
-        let (own, now) = (self.node().ok()?, Instant::now());
-        let suspected_from = |node: NodeId| {
-            let state = self.peers.state(node);
-            match state.last_seen() {
-                Some(seen) => seen.max(awake_since) + state.suspicion_limit(),
-                // Its process has ended.
-                None if state.last_reply.is_some() => now,
-                // It has sent nothing since this node's start.
-                None => awake_since + state.suspicion_limit(),
-            }
-        };
-        let peers = self.other_nodes().into_iter().map(|node| (node, suspected_from(node)));
-        let (suspects, trusted): (Vec<_>, Vec<_>) = peers.partition(|(_, from)| *from <= now);
-        let suspects: BTreeSet<_> = suspects.into_iter().map(|(node, _)| node).collect();
-
-        let mut silences = self.peers.silences();
-        let has_changed = silences.reported_by(own) != suspects;
-        suspects.iter().for_each(|node| silences.forget(*node));
-        silences.report(own, suspects.clone());
-        drop(silences);
-        if has_changed {
-            trusted.iter().for_each(|(node, _)| self.peers.push_suspects(*node, &suspects));
-        }
-        trusted.into_iter().map(|(_, from)| from).min()
-    }
-
     /// The round trip to a peer, unless it has a detour. The Raft timing need not allow for that.
     fn direct_round_trip(&self, node: NodeId) -> Option<Duration> {
         let state = self.peers.state(node);
