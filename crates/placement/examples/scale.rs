@@ -1,4 +1,4 @@
-//! Runs the planner in its simulator and prints the table of `docs/operating/scaling.md`:
+//! Runs the planner in its simulator and prints the table of `docs/internals/scale.md`:
 //! `cargo run --release -p latitude-placement --example scale -- NODES RANGES`.
 
 #![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "it prints measurements")]
