@@ -1,4 +1,4 @@
-//! Shrinks the limits of nodes, so that a short run crosses them. `docs/internals/thresholds.md` lists them.
+//! Shrinks the limits of nodes, so that a short run crosses them.
 
 use std::time::Duration;
 
