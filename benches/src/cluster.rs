@@ -83,6 +83,11 @@ impl Subject {
         self.client.clone()
     }
 
+    /// Returns the settings of a client in a region, which reaches other regions through their links.
+    pub(crate) fn client_in(&self, region: &str) -> Builder {
+        self.client().seeds(self.addresses_from(region)).region(region)
+    }
+
     /// Returns a client whose timeout suffices to create a keyspace with many ranges.
     pub(crate) fn creator(&self) -> Client {
         self.client().seeds(&self.addresses).timeout(CREATE_TIMEOUT).build()

@@ -42,7 +42,7 @@ for up to 5 s after it.
   OK/S          successful operations of the flood per second; for watchers, events
   CORES         CPU usage of all nodes beside the flood; IDLE CORES: before it
   P50, P99      latency of the light clients beside the flood; IDLE P50: before it
-  DELAY         the most that a light request took longer than the idle median of its kind
+  DELAY         the most that a light request took longer than its client's idle median for that kind of request
   FAILED        light requests that failed; FLOOD FAILED: those of the flood, by reason
   PROMISE       kept: DELAY is at most 500 ms, no light request failed, no lock was lost, and no election occurred. \
 Otherwise broken. It is untested if no operation of the flood succeeded, or CORES is below IDLE CORES + 0.25
@@ -51,6 +51,7 @@ With --output json, each row also has the longest renewal of a lock, and the slo
 
 Examples:
   latitude bench neighbours
+  latitude bench neighbours --wide-area
   latitude bench neighbours --floods large-set --elements 50000 --in-flight 1000";
 
 const COLUMNS: &[Column] = &[
@@ -84,6 +85,9 @@ pub struct NeighboursArgs {
     seconds: u64,
     #[command(flatten)]
     sizes: Sizes,
+    /// Put the nodes into three simulated regions, with round trips of 80, 150 and 220 ms
+    #[arg(long)]
+    wide_area: bool,
     /// Build of Latitude that the nodes run [default: this program]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -99,11 +103,12 @@ pub(super) async fn measure(
 ) -> Result<Figures> {
     let floods = if args.floods.is_empty() { Flood::value_variants() } else { &args.floods };
     let binary = args.binary.as_deref().unwrap_or(this);
+    let wiring = if args.wide_area { Wiring::Published } else { Wiring::Direct };
     let mut rows = Vec::new();
     for &flood in floods {
         progress(&format!("{flood}: starting the nodes"));
         let subject =
-            Subject::start(binary, String::new(), args.dir.as_ref(), NODES, Wiring::Direct).await?;
+            Subject::start(binary, String::new(), args.dir.as_ref(), NODES, wiring).await?;
         // A node that a flood has killed is a result, and the other floods are still of interest.
         let measured = Box::pin(beside(flood, &subject, args, progress)).await;
         let mut row = measured.unwrap_or_else(|error| {
@@ -112,6 +117,7 @@ pub(super) async fn measure(
         });
         row["kind"] = json!("neighbours");
         row["flood"] = json!(flood.to_string());
+        row["wide_area"] = json!(args.wide_area);
         rows.push(row);
     }
     Ok(Figures { columns: COLUMNS, rows })
@@ -128,7 +134,7 @@ async fn beside(
     create_keyspaces(&creator, &subject.regions, flood.keyspace(args.sizes)).await?;
     flood.preload(&creator, args.sizes).await.context("cannot write the flood's data")?;
 
-    let client = |region: &str| subject.client().seeds(&subject.addresses).region(region).build();
+    let client = |region: &str| subject.client_in(region).build();
     let (mut keyspaces, mut holders) = (Vec::new(), Vec::new());
     for (region, next) in subject.regions.iter().zip(subject.regions.iter().cycle().skip(1)) {
         // Its causal puts must reach a leader on another node, in the same stream as those of a flood.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum, value_parser};
 use futures::{StreamExt, TryStreamExt, stream};
 use latitude_client::wire::{CreateKeyspaceRequest, ValueType};
-use latitude_client::{Client, Edit, Keyspace, Level, Scan, Tx, Watch};
+use latitude_client::{Builder, Client, Edit, Keyspace, Level, Scan, Tx, Watch};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::{Value as Json, json};
@@ -145,18 +145,19 @@ impl Flood {
         window: Duration,
     ) -> impl Future<Output = Result<Json>> {
         let pool = Values::new(POOL_LEN).next(&mut SmallRng::seed_from_u64(0));
-        let builder = subject.client().seeds(&subject.addresses);
-        let (addresses, regions) = (subject.addresses.clone(), subject.regions.clone());
+        let builders: Vec<_> =
+            subject.regions.iter().map(|region| subject.client_in(region)).collect();
+        let addresses = subject.addresses.clone();
         on_own_thread(async move || {
             // A client belongs to the runtime that first uses it.
-            let connect = |region| builder.clone().region(region).build().without_session();
-            let keyspace = connect(&regions[0]).keyspace(KEYSPACE);
+            let connect = |builder: &Builder| builder.clone().build().without_session();
+            let keyspace = connect(&builders[0]).keyspace(KEYSPACE);
             let workers = Workers { flood: self, sizes, keyspace, pool };
             if self != Self::Watchers {
                 return Ok(workers.run(window).await);
             }
             // A client watches at the node of its region.
-            let clients: Vec<_> = regions.iter().map(connect).collect();
+            let clients: Vec<_> = builders.iter().map(connect).collect();
             let watches = open_watches(&clients, sizes.watchers).await?;
             let [open] = totals(&addresses, ["latitude_watches"]).await?;
             let mut row = count_events(watches, workers.run(window), window).await?;

@@ -57,8 +57,8 @@ impl LightClients {
     /// Sends requests until `work` has ended and each client has sent every kind. Waits for the last replies.
     pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> (Phase, T) {
         let (phase, is_done, begun) =
-            (RefCell::new(Phase::new()), Cell::new(false), Instant::now());
-        let client = async |keyspace: &Keyspace| {
+            (RefCell::new(Phase::new(self.0.len())), Cell::new(false), Instant::now());
+        let client = async |(client, keyspace): (usize, &Keyspace)| {
             let stages = Stages::default();
             let keyspace = keyspace.clone().with_stages(&stages);
             for number in (0..).take_while(|number| *number < KINDS.len() || !is_done.get()) {
@@ -71,7 +71,7 @@ impl LightClients {
                     stages: stages.take(),
                     error: result.err().map(|error| error.reason.name()),
                 };
-                phase.borrow_mut().record(kind, request);
+                phase.borrow_mut().record(client * KINDS.len() + kind, request);
                 sleep(PAUSE).await;
             }
         };
@@ -80,7 +80,8 @@ impl LightClients {
             is_done.set(true);
             result
         };
-        let (_, result) = tokio::join!(join_all(self.0.iter().map(client)), Box::pin(work));
+        let clients = join_all(self.0.iter().enumerate().map(client));
+        let (_, result) = tokio::join!(clients, Box::pin(work));
         (phase.into_inner(), result)
     }
 }
@@ -96,31 +97,33 @@ struct Request {
     error: Option<&'static str>,
 }
 
-/// The requests of one phase, including the failed ones. The arrays are in the order of [`KINDS`].
+/// The requests of one phase, including the failed ones. Across regions, each client has its own latencies. So
+/// the lists have one *series* for each client and kind, in the order of the clients and then of [`KINDS`].
 pub(super) struct Phase {
-    took: [Histogram<u64>; KINDS.len()],
-    slowest: [Request; KINDS.len()],
+    took: Vec<Histogram<u64>>,
+    slowest: Vec<Request>,
     errors: BTreeMap<&'static str, u64>,
 }
 
 impl Phase {
-    fn new() -> Self {
-        let took = std::array::from_fn(|_| histogram());
-        Self { took, slowest: Default::default(), errors: BTreeMap::new() }
+    fn new(clients: usize) -> Self {
+        let series = clients * KINDS.len();
+        let (took, slowest) = (vec![histogram(); series], vec![Request::default(); series]);
+        Self { took, slowest, errors: BTreeMap::new() }
     }
 
-    fn record(&mut self, kind: usize, request: Request) {
-        self.took[kind].saturating_record(request.took.as_micros() as u64);
+    fn record(&mut self, series: usize, request: Request) {
+        self.took[series].saturating_record(request.took.as_micros() as u64);
         if let Some(reason) = request.error {
             *self.errors.entry(reason).or_default() += 1;
         }
-        if request.took > self.slowest[kind].took {
-            self.slowest[kind] = request;
+        if request.took > self.slowest[series].took {
+            self.slowest[series] = request;
         }
     }
 
-    fn median(&self, kind: usize) -> Duration {
-        Duration::from_micros(self.took[kind].value_at_quantile(0.5))
+    fn median(&self, series: usize) -> Duration {
+        Duration::from_micros(self.took[series].value_at_quantile(0.5))
     }
 
     fn latency(&self) -> Json {
@@ -134,7 +137,7 @@ impl Phase {
 
 /// The effect of a flood on the light clients.
 pub(super) struct Comparison {
-    /// The most that a request took longer than the idle median of its kind.
+    /// The most that a request took longer than the idle median of its series.
     pub(super) delay: Duration,
     pub(super) failed: u64,
     pub(super) figures: Json,
@@ -147,11 +150,11 @@ pub(super) struct Comparison {
 pub(super) fn compare(idle: &Phase, flood: &Phase, after: &Phase) -> Result<Comparison> {
     ensure!(idle.errors.is_empty(), "light requests failed before the flood: {:?}", idle.errors);
     let slowest = [("flood", flood), ("after", after)].into_iter().flat_map(|(name, phase)| {
-        phase.slowest.iter().enumerate().map(move |(kind, request)| {
-            (request.took.saturating_sub(idle.median(kind)), name, kind, request)
+        phase.slowest.iter().enumerate().map(move |(series, request)| {
+            (request.took.saturating_sub(idle.median(series)), name, series, request)
         })
     });
-    let (delay, phase, kind, request) =
+    let (delay, phase, series, request) =
         slowest.max_by_key(|(delay, ..)| *delay).expect("there are kinds of requests");
     let stages: Map<_, _> =
         request.stages.iter().map(|(stage, took)| ((*stage).into(), json!(ms(*took)))).collect();
@@ -169,7 +172,7 @@ pub(super) fn compare(idle: &Phase, flood: &Phase, after: &Phase) -> Result<Comp
         "failed": failed,
         "errors": errors,
         "slowest": {
-            "operation": KINDS[kind].name,
+            "operation": KINDS[series % KINDS.len()].name,
             "keyspace": request.keyspace,
             "phase": phase,
             "sent_after_ms": ms(request.sent_after),
@@ -189,12 +192,12 @@ fn ms(time: Duration) -> f64 {
 mod tests {
     use super::*;
 
-    /// Each request is its kind, its microseconds, and its error.
+    /// Each request is its series, its microseconds, and its error.
     fn phase(requests: &[(usize, u64, Option<&'static str>)]) -> Phase {
-        let mut phase = Phase::new();
-        for &(kind, us, error) in requests {
+        let mut phase = Phase::new(2);
+        for &(series, us, error) in requests {
             let took = Duration::from_micros(us);
-            phase.record(kind, Request { took, error, ..Request::default() });
+            phase.record(series, Request { took, error, ..Request::default() });
         }
         phase
     }
@@ -206,6 +209,14 @@ mod tests {
         let compared = compare(&idle, &flood, &phase(&[])).unwrap();
         assert_eq!((compared.delay.as_micros(), compared.failed), (600, 0));
         assert_eq!(compared.figures["slowest"]["operation"], "strict get");
+    }
+
+    #[test]
+    fn a_distant_client_is_compared_with_its_own_idle_median() {
+        let (near, distant) = (0, KINDS.len());
+        let idle = phase(&[(near, 100, None), (near, 100, None), (distant, 900, None)]);
+        let flood = phase(&[(near, 300, None), (distant, 1_000, None)]);
+        assert_eq!(compare(&idle, &flood, &phase(&[])).unwrap().delay.as_micros(), 200);
     }
 
     #[test]
