@@ -163,6 +163,13 @@ pub enum OpError {
 impl From<OpError> for Error {
     fn from(error: OpError) -> Self {
         let reason = match error {
+            OpError::Type { op, value_type: ValueType::Flag } if op == Op::Delete.name() => {
+                let message = format!(
+                    "{error}: turn the flag off instead, as with `latitude flag disable KEY` or `latitude txn \
+                     --disable KEY`"
+                );
+                return Self::new(Reason::TypeMismatch, message).with_remedy();
+            }
             OpError::Type { .. } => Reason::TypeMismatch,
             OpError::LogOnly { .. } => Reason::LevelNotForCondition,
         };

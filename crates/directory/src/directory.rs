@@ -350,8 +350,11 @@ impl Directory {
         let keyspace =
             self.keyspaces.get(name).filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let keyspace = keyspace.ok_or_else(|| {
-            let message =
-                format!("there is no keyspace {name:?}: create it, or list the existing keyspaces");
+            let message = format!(
+                "there is no keyspace {name:?}: list the keyspaces with `latitude admin keyspace list`, or create \
+                 this one with `latitude admin keyspace create {}`",
+                name.escape_debug()
+            );
             Error::new(Reason::KeyspaceUnknown, message)
         })?;
         match known {

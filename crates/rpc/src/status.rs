@@ -79,6 +79,7 @@ pub fn error_to_pb(error: &Error) -> v1::Error {
             silent_nodes: missing.silent.iter().map(|node| node.0).collect(),
         }),
         keyspace_full: error.is_keyspace_full,
+        has_remedy: error.has_remedy,
     }
 }
 
@@ -105,6 +106,8 @@ impl From<v1::Error> for crate::convert::Wrapped<Error> {
                 silent: missing.silent_nodes.into_iter().map(NodeId).collect(),
             }),
             is_keyspace_full: wire.keyspace_full,
+            has_remedy: wire.has_remedy,
+            is_cache_miss: false,
         })
     }
 }
@@ -194,6 +197,7 @@ mod tests {
             }),
             retry_after: Some(Duration::from_millis(250)),
             is_keyspace_full: true,
+            has_remedy: true,
             ..Error::unknown(Reason::NoQuorum, "two of three do not answer")
         };
         assert_eq!(error_from_status(&status_from_error(&error)), error);

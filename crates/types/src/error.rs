@@ -268,9 +268,16 @@ pub struct Error {
     /// The quorum that is missing, for [`Reason::NoQuorum`].
     pub missing_quorum: Option<MissingQuorum>,
     /// For [`Reason::ValueTooLarge`]: the keyspace is above its size limit, so a smaller value may fail too.
-    // Nodes exchange the other fields by position, and 0.6.0 does not expect this one.
+    // Nodes exchange the fields above by position, and 0.6.0 expects no further one.
     #[serde(skip)]
     pub is_keyspace_full: bool,
+    /// The message names the remedy for this case, so the general advice for the reason does not apply.
+    #[serde(skip)]
+    pub has_remedy: bool,
+    /// Within a node: a read from memory needs the disk. The node repeats the read, so no client gets this error.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_cache_miss: bool,
 }
 
 impl Error {
@@ -284,6 +291,8 @@ impl Error {
             leader: None,
             missing_quorum: None,
             is_keyspace_full: false,
+            has_remedy: false,
+            is_cache_miss: false,
         }
     }
 
@@ -296,6 +305,12 @@ impl Error {
     #[must_use]
     pub fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
+    }
+
+    /// Records that the message names the remedy.
+    #[must_use]
+    pub fn with_remedy(self) -> Self {
+        Self { has_remedy: true, ..self }
     }
 
     /// Returns the category, which determines how the caller should react.

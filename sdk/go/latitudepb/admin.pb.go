@@ -756,7 +756,9 @@ type StatusReply struct {
 	// The recorded backups, by place.
 	Backups []*BackupStatus `protobuf:"bytes,30,rep,name=backups,proto3" json:"backups,omitempty"`
 	// The consumers as of a few seconds ago: at most 1,000, the failing ones first and then by lag.
-	Consumers     []*ConsumerLag `protobuf:"bytes,31,rep,name=consumers,proto3" json:"consumers,omitempty"`
+	Consumers []*ConsumerLag `protobuf:"bytes,31,rep,name=consumers,proto3" json:"consumers,omitempty"`
+	// With `writes_refused`: the disk is short of inodes.
+	LacksInodes   bool `protobuf:"varint,32,opt,name=lacks_inodes,json=lacksInodes,proto3" json:"lacks_inodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -964,6 +966,13 @@ func (x *StatusReply) GetConsumers() []*ConsumerLag {
 		return x.Consumers
 	}
 	return nil
+}
+
+func (x *StatusReply) GetLacksInodes() bool {
+	if x != nil {
+		return x.LacksInodes
+	}
+	return false
 }
 
 // The health of a cluster, from reports that the serving node collects for this request.
@@ -9312,7 +9321,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.latitude.v1.NodeStatusR\x05nodes\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\bR\acreated\"\x0f\n" +
-	"\rStatusRequest\"\xf0\x06\n" +
+	"\rStatusRequest\"\x93\a\n" +
 	"\vStatusReply\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12/\n" +
@@ -9344,7 +9353,8 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06health\x18\x16 \x01(\v2\x1a.latitude.v1.ClusterHealthR\x06health\x12\x1a\n" +
 	"\bwarnings\x18\x17 \x03(\tR\bwarnings\x123\n" +
 	"\abackups\x18\x1e \x03(\v2\x19.latitude.v1.BackupStatusR\abackups\x126\n" +
-	"\tconsumers\x18\x1f \x03(\v2\x18.latitude.v1.ConsumerLagR\tconsumers\"\xa2\x04\n" +
+	"\tconsumers\x18\x1f \x03(\v2\x18.latitude.v1.ConsumerLagR\tconsumers\x12!\n" +
+	"\flacks_inodes\x18  \x01(\bR\vlacksInodes\"\xa2\x04\n" +
 	"\rClusterHealth\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12!\n" +

@@ -1254,7 +1254,9 @@ type Error struct {
 	// For NO_QUORUM.
 	MissingQuorum *MissingQuorum `protobuf:"bytes,7,opt,name=missing_quorum,json=missingQuorum,proto3" json:"missing_quorum,omitempty"`
 	// For VALUE_TOO_LARGE: the keyspace is above its size limit, so a smaller value may fail too.
-	KeyspaceFull  bool `protobuf:"varint,8,opt,name=keyspace_full,json=keyspaceFull,proto3" json:"keyspace_full,omitempty"`
+	KeyspaceFull bool `protobuf:"varint,8,opt,name=keyspace_full,json=keyspaceFull,proto3" json:"keyspace_full,omitempty"`
+	// The message names the remedy for this case, so the general advice for the reason does not apply.
+	HasRemedy     bool `protobuf:"varint,9,opt,name=has_remedy,json=hasRemedy,proto3" json:"has_remedy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1341,6 +1343,13 @@ func (x *Error) GetMissingQuorum() *MissingQuorum {
 func (x *Error) GetKeyspaceFull() bool {
 	if x != nil {
 		return x.KeyspaceFull
+	}
+	return false
+}
+
+func (x *Error) GetHasRemedy() bool {
+	if x != nil {
+		return x.HasRemedy
 	}
 	return false
 }
@@ -1489,7 +1498,7 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\rMissingQuorum\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
 	"\x06needed\x18\x02 \x01(\rR\x06needed\x12!\n" +
-	"\fsilent_nodes\x18\x03 \x03(\rR\vsilentNodes\"\xbc\x02\n" +
+	"\fsilent_nodes\x18\x03 \x03(\rR\vsilentNodes\"\xdb\x02\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -1498,7 +1507,9 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\x0eretry_after_ms\x18\x05 \x01(\rR\fretryAfterMs\x12/\n" +
 	"\x06leader\x18\x06 \x01(\v2\x17.latitude.v1.LeaderHintR\x06leader\x12A\n" +
 	"\x0emissing_quorum\x18\a \x01(\v2\x1a.latitude.v1.MissingQuorumR\rmissingQuorum\x12#\n" +
-	"\rkeyspace_full\x18\b \x01(\bR\fkeyspaceFull\"O\n" +
+	"\rkeyspace_full\x18\b \x01(\bR\fkeyspaceFull\x12\x1d\n" +
+	"\n" +
+	"has_remedy\x18\t \x01(\bR\thasRemedy\"O\n" +
 	"\x04Rate\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1b\n" +
 	"\tperiod_ms\x18\x02 \x01(\rR\bperiodMs\x12\x14\n" +

@@ -47,6 +47,7 @@ pub(crate) fn status(
             as u32,
         free_bytes: replicas.host.engine.free_space().unwrap_or(0),
         writes_refused: replicas.host.is_disk_full(),
+        lacks_inodes: replicas.host.lacks_inodes(),
         quarantine: quarantine(replicas, replicas.cluster.quarantine()),
         clock: reading.clock.0,
         physical_unix_ms: reading.physical_us / 1000,

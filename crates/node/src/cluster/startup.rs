@@ -58,7 +58,8 @@ impl StartupPhase {
             Self::WaitingForClock(_) => Reason::ClockUnsynced,
             _ => Reason::NoLeader,
         };
-        Error::new(reason, self.why()).retry_after(RETRY_AFTER)
+        let has_remedy = matches!(self, Self::Recovering | Self::NotAdmitted(_));
+        Error { has_remedy, ..Error::new(reason, self.why()).retry_after(RETRY_AFTER) }
     }
 }
 

@@ -135,7 +135,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster_id", "cluster_incarnation", "node", "region", "zone", "version", "store_id", "store_starts", "replicas", "leaders", "free_bytes", "writes_refused", "quarantine", "clock", "physical_unix_ms", "nodes", "uptime_ms", "read_mode", "snapshots_sent", "snapshots_installed", "not_serving", "health", "warnings", "backups", "consumers")
+    __slots__ = ("cluster_id", "cluster_incarnation", "node", "region", "zone", "version", "store_id", "store_starts", "replicas", "leaders", "free_bytes", "writes_refused", "quarantine", "clock", "physical_unix_ms", "nodes", "uptime_ms", "read_mode", "snapshots_sent", "snapshots_installed", "not_serving", "health", "warnings", "backups", "consumers", "lacks_inodes")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -161,6 +161,7 @@ class StatusReply(_message.Message):
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     BACKUPS_FIELD_NUMBER: _ClassVar[int]
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    LACKS_INODES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     cluster_incarnation: int
     node: int
@@ -186,7 +187,8 @@ class StatusReply(_message.Message):
     warnings: _containers.RepeatedScalarFieldContainer[str]
     backups: _containers.RepeatedCompositeFieldContainer[BackupStatus]
     consumers: _containers.RepeatedCompositeFieldContainer[ConsumerLag]
-    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., version: _Optional[str] = ..., store_id: _Optional[bytes] = ..., store_starts: _Optional[int] = ..., replicas: _Optional[int] = ..., leaders: _Optional[int] = ..., free_bytes: _Optional[int] = ..., writes_refused: _Optional[bool] = ..., quarantine: _Optional[str] = ..., clock: _Optional[int] = ..., physical_unix_ms: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., read_mode: _Optional[str] = ..., snapshots_sent: _Optional[int] = ..., snapshots_installed: _Optional[int] = ..., not_serving: _Optional[str] = ..., health: _Optional[_Union[ClusterHealth, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., backups: _Optional[_Iterable[_Union[BackupStatus, _Mapping]]] = ..., consumers: _Optional[_Iterable[_Union[ConsumerLag, _Mapping]]] = ...) -> None: ...
+    lacks_inodes: bool
+    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., version: _Optional[str] = ..., store_id: _Optional[bytes] = ..., store_starts: _Optional[int] = ..., replicas: _Optional[int] = ..., leaders: _Optional[int] = ..., free_bytes: _Optional[int] = ..., writes_refused: _Optional[bool] = ..., quarantine: _Optional[str] = ..., clock: _Optional[int] = ..., physical_unix_ms: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., read_mode: _Optional[str] = ..., snapshots_sent: _Optional[int] = ..., snapshots_installed: _Optional[int] = ..., not_serving: _Optional[str] = ..., health: _Optional[_Union[ClusterHealth, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., backups: _Optional[_Iterable[_Union[BackupStatus, _Mapping]]] = ..., consumers: _Optional[_Iterable[_Union[ConsumerLag, _Mapping]]] = ..., lacks_inodes: _Optional[bool] = ...) -> None: ...
 
 class ClusterHealth(_message.Message):
     __slots__ = ("nodes", "ranges", "silent_nodes", "under_replicated", "without_quorum", "healthy", "problems", "advice", "without_leader", "unstable", "needed", "shedding", "snapshots", "links")

@@ -224,7 +224,7 @@ class MissingQuorum(_message.Message):
     def __init__(self, range_id: _Optional[int] = ..., needed: _Optional[int] = ..., silent_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "reason", "message", "outcome", "retry_after_ms", "leader", "missing_quorum", "keyspace_full")
+    __slots__ = ("code", "reason", "message", "outcome", "retry_after_ms", "leader", "missing_quorum", "keyspace_full", "has_remedy")
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
@@ -233,6 +233,7 @@ class Error(_message.Message):
     LEADER_FIELD_NUMBER: _ClassVar[int]
     MISSING_QUORUM_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FULL_FIELD_NUMBER: _ClassVar[int]
+    HAS_REMEDY_FIELD_NUMBER: _ClassVar[int]
     code: int
     reason: str
     message: str
@@ -241,7 +242,8 @@ class Error(_message.Message):
     leader: LeaderHint
     missing_quorum: MissingQuorum
     keyspace_full: bool
-    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., retry_after_ms: _Optional[int] = ..., leader: _Optional[_Union[LeaderHint, _Mapping]] = ..., missing_quorum: _Optional[_Union[MissingQuorum, _Mapping]] = ..., keyspace_full: _Optional[bool] = ...) -> None: ...
+    has_remedy: bool
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., retry_after_ms: _Optional[int] = ..., leader: _Optional[_Union[LeaderHint, _Mapping]] = ..., missing_quorum: _Optional[_Union[MissingQuorum, _Mapping]] = ..., keyspace_full: _Optional[bool] = ..., has_remedy: _Optional[bool] = ...) -> None: ...
 
 class Rate(_message.Message):
     __slots__ = ("count", "period_ms", "burst")

@@ -57,7 +57,8 @@ fn refusal(headers: &HeaderMap, reason: &str) -> Response {
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
     {
-        true => status_from_error(&Error::new(Reason::Unreachable, reason)).into_http::<Body>(),
+        true => status_from_error(&Error::new(Reason::Unreachable, reason).with_remedy())
+            .into_http::<Body>(),
         false => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
         }

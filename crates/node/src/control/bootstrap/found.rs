@@ -270,7 +270,7 @@ async fn wait_for_founders(
         match join_list::identify_founders(host, entry, deadline).await {
             Ok(found) => return Ok(found),
             Err(message) if Instant::now() + RETRY_INTERVAL >= deadline => {
-                return Err(Error::new(Reason::Unreachable, message));
+                return Err(Error::new(Reason::Unreachable, message).with_remedy());
             }
             Err(_) => sleep(RETRY_INTERVAL).await,
         }

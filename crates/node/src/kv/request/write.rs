@@ -33,7 +33,7 @@ pub(super) fn parse_write(
              keyspace \"locks\", or one that was created with --log-only",
             keyspace.name
         );
-        return Err(Error::new(Reason::TypeMismatch, message));
+        return Err(Error::new(Reason::TypeMismatch, message).with_remedy());
     }
     let ttl = match wire {
         Wire::Lock(v1::Lock { ttl_ms, .. }) | Wire::RenewLock(v1::RenewLock { ttl_ms, .. }) => {
