@@ -175,8 +175,9 @@ impl View for Register {
     }
 }
 
+/// A miss, because a snapshot in the next tier has every row.
 fn not_read() -> Error {
-    Error::new(Kind::Io, "a view of one register cannot read other rows")
+    Error::new(Kind::Miss, "a view of one register cannot read other rows")
 }
 
 #[cfg(test)]

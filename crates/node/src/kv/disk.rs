@@ -55,10 +55,7 @@ fn read_small<T>(
     let allowance = Allowance::default();
     match read(Pass { tier, decoder: Decoder::Limited(&allowance) }) {
         Err(_) if allowance.is_exceeded() => Err(Obstacle::Large),
-        // A miss is an internal error. The next pass reproduces any other one.
-        Err(error) if error.reason == Reason::Internal && tier == Tier::Cache => {
-            Err(Obstacle::Miss)
-        }
+        Err(error) if error.is_cache_miss => Err(Obstacle::Miss),
         result => Ok(result),
     }
 }
@@ -81,7 +78,7 @@ impl Kv {
         }
         let rows = Arc::clone(&self.shared_rows);
         let job = move || read(Pass { tier: Tier::Disk, decoder: Decoder::Shared(&rows) });
-        self.large_reads.run((engine, Lane::Foreground), keyspace, job).await
+        self.host.heavy_work.run(engine, keyspace, job).await
     }
 }
 
@@ -141,4 +138,23 @@ fn deadline_passed() -> Error {
     let message = "the deadline passed while the read waited for this node's disk, or for other reads of large \
                    collections: retry, or use a longer timeout";
     Error::new(Reason::DeadlineExceeded, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_storage::Kind;
+
+    use super::*;
+    use crate::kv::serve::internal;
+
+    #[test]
+    fn only_a_miss_repeats_a_read() {
+        let read = |kind| {
+            let error = latitude_storage::Error::new(kind, "the row");
+            read_cached::<()>(|_| Err(internal(error.into()))).map(|read| read.unwrap_err().reason)
+        };
+        assert_eq!(read(Kind::Miss), Err(Obstacle::Miss));
+        assert_eq!(read(Kind::Io), Ok(Reason::Internal));
+        assert_eq!(read(Kind::Corrupt), Ok(Reason::ReplicaQuarantined));
+    }
 }

@@ -228,7 +228,13 @@ impl Serving<'_> {
     ) -> Result<(), Error> {
         let meta = reader.meta();
         let at = self.handle.group.applied_in(reader.view()).map_err(|error| {
-            Error::new(Reason::Internal, format!("cannot read the applied log position: {error}"))
+            match error.downcast::<latitude_storage::Error>() {
+                Ok(error) => internal(error.into()),
+                Err(error) => {
+                    let message = format!("cannot read the applied log position: {error}");
+                    Error::new(Reason::Internal, message)
+                }
+            }
         })?;
         receipt.log = Some(v1::LogPosition { term: at.term, index: at.index });
         receipt.as_of = as_of.time.0;

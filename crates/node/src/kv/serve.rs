@@ -214,19 +214,18 @@ fn prefer_no_quorum(cluster: &Cluster, handle: &Replica, error: Error) -> Error 
     }
 }
 
-/// Converts an error of the range's state: a storage failure, a bug, or a replica that was removed during the
-/// request.
+/// Converts an error of the range's state: a cache miss, a storage failure, a bug, or a replica that was removed during
+/// the request.
 pub(super) fn internal(error: latitude_range::ApplyError) -> Error {
+    use latitude_range::ApplyError::{Missing, Storage};
+    use latitude_storage::Kind::{Corrupt, Miss};
     let reason = match &error {
-        latitude_range::ApplyError::Missing(_) => Reason::RangeNotHere,
-        latitude_range::ApplyError::Storage(error)
-            if error.kind == latitude_storage::Kind::Corrupt =>
-        {
-            Reason::ReplicaQuarantined
-        }
+        Missing(_) => Reason::RangeNotHere,
+        Storage(error) if error.kind == Corrupt => Reason::ReplicaQuarantined,
         _ => Reason::Internal,
     };
-    Error::new(reason, error.to_string())
+    let is_cache_miss = matches!(&error, Storage(error) if error.kind == Miss);
+    Error { is_cache_miss, ..Error::new(reason, error.to_string()) }
 }
 
 impl Answer {
