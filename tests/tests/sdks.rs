@@ -13,7 +13,7 @@
 //! result of an observer. The error of `connect` also has its `message`. [`calls`], [`everyday`], [`queries`] and
 //! [`transactions`] show all operations.
 //!
-//! [`wire`] checks the rules of `docs/guide/grpc.md` against scripted nodes. The other modules use real nodes.
+//! [`wire`] checks the rules of `docs/reference/protocol.md` against scripted nodes. The other modules use real nodes.
 
 mod calls;
 mod distance;
