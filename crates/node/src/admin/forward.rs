@@ -8,13 +8,12 @@ use latitude_rpc::pb::v1::MissingNode;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::cluster::Cluster;
-use crate::cluster::replica_choice::ReplicaChoice;
 use crate::replica::Replicas;
 use crate::replica::errors::not_leader;
 
@@ -74,17 +73,19 @@ where
     if forwarded || is_electing {
         return Err(refusal);
     }
-    let (cluster, mut choice) = (&*replicas.cluster, ReplicaChoice::new());
+    let cluster = &replicas.cluster;
     let mut nodes = likely_leaders(replicas, record);
     nodes.retain(|node| *node != own);
-    while let Some(node) = choice.first(cluster, nodes.iter().copied()) {
+    for &node in &nodes {
+        if !cluster.is_reachable(node) {
+            continue;
+        }
         match call(node).await {
             Err(error) if error.reason == Reason::NotLeader && !error.may_have_applied() => {
                 refusal = error
             }
             result => return result,
         }
-        choice.failed(node, Instant::now());
     }
     let Some(skipped) = nodes.iter().find(|node| !cluster.is_reachable(**node)) else {
         return Err(refusal);
