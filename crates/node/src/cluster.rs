@@ -37,7 +37,6 @@ use self::identity::{Identity, Membership};
 use self::incarnations::Incarnations;
 use self::leases::Leases;
 use self::lost::PeerReports;
-use self::pauses::Pauses;
 use self::peers::Peers;
 use self::startup::StartupPhase;
 use self::verdicts::Verdicts;
@@ -63,7 +62,6 @@ pub(crate) struct Cluster {
     pub(crate) phase: watch::Sender<Option<StartupPhase>>,
     peer_reports: Mutex<PeerReports>,
     membership: Arc<SetOnce<Membership>>,
-    pauses: Pauses,
     verdicts: Verdicts,
     pace: Mutex<Detector>,
 }
@@ -87,7 +85,6 @@ impl Cluster {
             phase: watch::Sender::new(Some(StartupPhase::Opening)),
             peer_reports: Mutex::default(),
             membership,
-            pauses: Pauses::default(),
             verdicts: Verdicts::default(),
             pace: Mutex::default(),
         }

@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Whether peers may look unreachable only because this process was paused. No plan or advice may rest on that.
     pub(crate) fn is_liveness_stale(&self) -> bool {
-        self.pauses.is_recent(self.tick_gap_max()) && !self.all_are_live()
+        self.peers.pauses().is_recent(self.long_pause()) && !self.all_are_live()
     }
 
     /// Whether this node declines leaderships: it is slow, or was so recently.
@@ -72,9 +72,10 @@ impl Cluster {
         self.pace.lock().declines_leaders()
     }
 
-    /// After a longer gap between two rounds of pings, a healthy peer's last reply may be too old.
-    fn tick_gap_max(&self) -> Duration {
-        self.liveness_timeout() * 3 / 4
+    /// If the verdicts are later than this, a healthy peer's last reply may be too old. The pause may have begun a ping
+    /// interval before they were due, and that reply may have arrived another interval earlier.
+    pub(super) fn long_pause(&self) -> Duration {
+        self.liveness_timeout() * 3 / 4 - 2 * self.ping_interval()
     }
 
     /// Whether every peer is live.
@@ -154,7 +155,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut too_far = BTreeSet::new();
     let paths = PathWatch(cluster.peers.clone());
     loop {
-        cluster.pauses.tick(cluster.tick_gap_max());
         warn_of_distance(&cluster, &mut too_far);
         let time_limit = cluster.liveness_timeout();
         let pace = cluster.pace.lock().report();

@@ -57,6 +57,7 @@ use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
 use crate::cluster::liveness::SUSPECT_AFTER;
 use crate::cluster::outdated;
+use crate::cluster::pauses::Pauses;
 use crate::host::Host;
 use crate::host::log_throttle::LogThrottle;
 
@@ -210,6 +211,7 @@ struct Inner {
     /// Throttles the logging of refusals, in both directions.
     refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Reachability>,
+    pauses: Pauses,
     /// Notified when a peer ends or returns from its end, or reports other suspects.
     new_evidence: Notify,
     /// See [`Peers::raise_newest_commit`].
@@ -249,6 +251,7 @@ impl Peers {
             versions: Mutex::default(),
             refusals: LogThrottle::default(),
             silences: Mutex::default(),
+            pauses: Pauses::default(),
             new_evidence: Notify::new(),
             newest_commit: AtomicU64::new(0),
             offsets: Mutex::default(),
@@ -264,6 +267,11 @@ impl Peers {
     /// The peers that each node suspects to be down.
     pub(crate) fn silences(&self) -> MutexGuard<'_, Reachability> {
         self.inner.silences.lock()
+    }
+
+    /// The pauses of this process, in which no peer can be heard.
+    pub(super) fn pauses(&self) -> &Pauses {
+        &self.inner.pauses
     }
 
     /// Resolves once there is news about the end of a peer, or about its suspects. Only one task may wait.

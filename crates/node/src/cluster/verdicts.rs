@@ -21,8 +21,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Cluster;
 
-/// If this task wakes this late, the whole machine may have paused. Missing messages then prove nothing.
-const LATE: Duration = Duration::from_millis(150);
 /// A shorter suspicion is no outage, unless the peer has restarted.
 const OUTAGE_MIN: Duration = Duration::from_millis(200);
 
@@ -106,8 +104,10 @@ impl Cluster {
 
     /// Updates the set of suspected peers, discards the suspicions that those peers have reported, and sends a changed
     /// set to the others. Returns the next time at which silence alone would add a suspect.
-    fn update_suspects(&self, awake_since: Instant) -> Option<Instant> {
+    fn update_suspects(&self) -> Option<Instant> {
         let (own, now) = (self.node().ok()?, Instant::now());
+        // Read after `now`, so that it covers every pause before that time.
+        let awake_since = self.peers.pauses().awake_since();
         let suspected_from = |node: NodeId| {
             let state = self.peers.state(node);
             match state.last_seen() {
@@ -161,17 +161,13 @@ impl Cluster {
 
 /// Judges the peers until the node stops.
 pub(super) async fn run(cluster: Arc<Cluster>) {
-    let mut awake_since = Instant::now();
-    let mut due = awake_since + cluster.ping_interval();
+    let mut due = Instant::now() + cluster.ping_interval();
     loop {
+        cluster.peers.pauses().tick(due, cluster.long_pause());
         _ = timeout_at(due, cluster.peers.new_evidence()).await;
         let now = Instant::now();
-        // `due` was set before the last pass, so this also notices a pause during that pass.
-        if now > due + LATE {
-            awake_since = now;
-        }
         let tick = now + cluster.ping_interval();
-        due = cluster.update_suspects(awake_since).map_or(tick, |limit| limit.min(tick));
+        due = cluster.update_suspects().map_or(tick, |limit| limit.min(tick));
         cluster.judge(now);
         cluster.verdicts.passes.send_replace(());
     }

@@ -312,6 +312,7 @@ impl Peers {
         Evidence {
             last_reply: state.last_reply,
             is_disconnected: state.is_disconnected,
+            awake_since: self.pauses().awake_since(),
             silence_limit: state.silence_limit(),
             is_relay_excluded: relay.is_some_and(|relay| {
                 self.state(relay).needs_detour() || !self.may_relay(self.own(), relay, peer)

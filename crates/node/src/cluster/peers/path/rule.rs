@@ -23,8 +23,6 @@ use crate::cluster::liveness::SUSPECT_AFTER;
 
 /// A working path delivers a reply in each ping interval, whatever its length. This is two intervals.
 pub(super) const QUIET_AFTER: Duration = Duration::from_millis(500);
-/// A longer gap between two ticks was a pause of this process.
-const TICK_GAP_MAX: Duration = Duration::from_millis(400);
 /// The first and the longest pause between two searches.
 const SEARCH_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
 /// A silence that ends within this time may be a flap, and starts a trial of this length.
@@ -63,6 +61,8 @@ pub(super) struct Evidence {
     pub(super) last_reply: Option<Instant>,
     /// A direct connection attempt has failed since then.
     pub(super) is_disconnected: bool,
+    /// The end of the last pause of this process.
+    pub(super) awake_since: Instant,
     /// The path is silent after this time without a reply.
     pub(super) silence_limit: Duration,
     /// The relay in use is no longer permitted, or the direct link to it is broken too.
@@ -129,7 +129,6 @@ pub(super) struct Rule {
     /// The direct path only replaces a lost tunnel, so it counts as silent until its first reply.
     is_fallback: bool,
     last_tick: Instant,
-    awake_since: Instant,
     /// The first recent failure of a lane in the current tunnel.
     lane_failed: Option<Instant>,
     probes: Probes,
@@ -152,7 +151,6 @@ impl Rule {
             since: now,
             is_fallback: false,
             last_tick: now,
-            awake_since: now,
             lane_failed: None,
             probes: Probes::Idle,
             searches: Searches::default(),
@@ -216,9 +214,7 @@ impl Rule {
         evidence: &Evidence,
         relays: impl FnOnce() -> Result<Vec<NodeId>, NoDetour>,
     ) -> Option<Return> {
-        if now - std::mem::replace(&mut self.last_tick, now) > TICK_GAP_MAX {
-            self.awake_since = now;
-        }
+        self.last_tick = now;
         let ended = self.relay.and_then(|_| self.judge_tunnel(now, evidence));
         if let Some(cause) = ended {
             self.leave_tunnel(now, cause);
@@ -235,7 +231,7 @@ impl Rule {
             return Some(Return::RelayExcluded);
         }
         let reply = evidence.last_reply.filter(|reply| *reply > self.since);
-        let silence = now - reply.unwrap_or(self.since).max(self.awake_since);
+        let silence = now - reply.unwrap_or(self.since).max(evidence.awake_since);
         if reply.is_some() {
             self.searches = Searches::default();
         }

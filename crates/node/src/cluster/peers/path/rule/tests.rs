@@ -17,14 +17,15 @@ struct Link {
 
 impl Link {
     fn new() -> Self {
+        let now = Instant::now();
         let evidence = Evidence {
             last_reply: None,
             is_disconnected: false,
+            awake_since: now,
             silence_limit: 4 * TICK,
             is_relay_excluded: false,
             is_relay_cut_off: false,
         };
-        let now = Instant::now();
         Self { rule: Rule::new(now), now, evidence, relays: Ok(vec![RELAY]) }
     }
 
@@ -143,7 +144,7 @@ fn a_silent_tunnel_ends_sooner_with_further_evidence_and_later_after_a_pause() {
     assert_eq!(ticks_after(|link| assert_eq!(link.probe(true), None)), 3);
     assert_eq!(ticks_after(|link| link.evidence.is_relay_cut_off = true), 3);
     assert_eq!(ticks_after(|link| link.evidence.is_relay_excluded = true), 1);
-    assert_eq!(ticks_after(|link| link.now += TICK_GAP_MAX), 6);
+    assert_eq!(ticks_after(|link| link.evidence.awake_since = link.now + TICK), 6);
 }
 
 #[test]
