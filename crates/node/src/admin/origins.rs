@@ -198,11 +198,6 @@ async fn confirmation(
     member: ReplicaId,
     node: NodeId,
 ) -> Option<Timestamp> {
-    let unreachable = async {
-        while kv.cluster.is_live(member.node) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
     let answered = async {
         loop {
             let question = pb::MemberQuestion { readmitted: node.0 };
@@ -214,7 +209,7 @@ async fn confirmation(
     };
     tokio::select! {
         biased;
-        () = unreachable => None,
+        () = kv.cluster.until(|| !kv.cluster.is_live(member.node)) => None,
         clock = answered => Some(clock),
     }
 }

@@ -82,6 +82,11 @@ impl Cluster {
         self.verdicts.passes.subscribe()
     }
 
+    /// Resolves when a condition on the peers holds. It is checked at once, and after each pass.
+    pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
+        _ = self.verdicts().wait_for(|()| holds()).await;
+    }
+
     /// Resolves when a node is no longer [reachable](Self::is_reachable).
     pub(crate) async fn until_unreachable(&self, node: NodeId) {
         let mut verdict = self.verdicts.reachable.subscribe();

@@ -25,7 +25,7 @@ use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_rpc::pb::v1;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::directories::{RequiredVersion, SeenVersions};
 pub(crate) use self::report::report;
@@ -72,9 +72,8 @@ pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v
     if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > requested) {
         return Some(health.clone());
     }
-    while control.cluster.is_liveness_stale() && requested.elapsed() < REPORT_TIMEOUT {
-        sleep(control.cluster.ping_interval()).await;
-    }
+    let is_current = || !control.cluster.is_liveness_stale();
+    _ = timeout_at(requested + REPORT_TIMEOUT, control.cluster.until(is_current)).await;
     let begun = Instant::now();
     let health = advice::explain(survey(control).await);
     *last = Some((begun, health.clone()));
@@ -200,7 +199,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         for (node, report) in &reports {
             control.cluster.peers.on_health_report(*node, report);
         }
-        control.host.throttle.on_reports(&reports);
+        control.host.throttle_for_peers(&reports);
         super::sizes::refresh(&control, &reports);
         observe_directories(&control, &reports);
         *control.health_cache.polled.lock() = reports;
