@@ -9,12 +9,12 @@
 //! | Is it [disconnected](super::peers::PeerState::is_disconnected)? | any failed attempt since its last reply | one connection attempt | show a stopped node early |
 //! | Is it [unable to connect](Cluster::cannot_connect)? | it answers pings, but sends no request | a connection timeout and a pause | keep leaders from it |
 //! | Does it [decline leaders](super::peers::PeerState::declines_leaders)? | its own reply: it is or was [slow](Cluster::slowness) | one ping | keep leaders from it |
-//! | Does it [keep failing](Cluster::keeps_failing)? | several crashes, pauses or cuts | none | keep leaders from it |
+//! | Does it [keep failing](Cluster::keeps_failing)? | several crashes, pauses or cuts that most nodes have seen | none | keep leaders from it |
 //! | Is it [detoured](super::peers::PeerState::is_detoured)? | the connections to it pass through a relay | none | ignore its round trip, and prefer other relays |
 //! | Is it [lost](Cluster::is_lost)? | not live, and no live peer reaches it; or its store is damaged | a poll of the peers, and the caller's minimum | replace its replicas, forget it, or expire keys without it |
 //! | Is this node [starved](Cluster::is_starved)? | its process stalls far more than its peers | one window of samples | distrust its own timing of replies |
 //!
-//! Except for *lost*, each answer about a peer describes only the link from this node. After a pause of this
+//! Except for *lost* and *keeps failing*, each answer about a peer describes only the link from this node. After a pause of this
 //! process, the answers are [stale](Cluster::is_liveness_stale).
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_types::{NodeId, ReplicaId};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::Cluster;
 use super::peers::PathWatch;

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! An *outage* is a crash, a pause or a cut link: each interrupts the ranges that the peer leads. Its peers count them,
-//! because a node forgets its crashes, and does not know that a cut is its own.
+//! because a node forgets its crashes, and does not know that a cut is its own. For the same reason, an absence counts
+//! only if most nodes have suspected the peer. Otherwise the fault may lie with this node, or with a single link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,15 +43,20 @@ struct Outages {
     last: Option<(Instant, Duration)>,
 }
 
+#[derive(Clone, Copy)]
 struct Absence {
     since: Instant,
-    /// Whether the peer has announced its stop, or the cause may lie with this node.
-    is_excused: bool,
+    /// Whether most nodes have suspected the peer at some time in it.
+    is_confirmed: bool,
+    /// Whether the peer has announced its stop.
+    is_announced: bool,
 }
 
 impl Outages {
-    fn on_unreachable(&mut self, is_excused: bool, now: Instant) {
-        self.current.get_or_insert(Absence { since: now, is_excused }).is_excused |= is_excused;
+    fn on_unreachable(&mut self, seen: Absence) {
+        let absence = self.current.get_or_insert(seen);
+        absence.is_confirmed |= seen.is_confirmed;
+        absence.is_announced |= seen.is_announced;
     }
 
     fn on_reachable(&mut self, starts: u32, now: Instant) {
@@ -61,7 +67,8 @@ impl Outages {
     /// The value of `last` if the peer is back now. A caller may learn that before the next pass.
     fn last_after_return(&self, starts: u32, now: Instant) -> Option<(Instant, Duration)> {
         let is_outage = |absence: &&Absence| {
-            !absence.is_excused && (starts != self.starts || now - absence.since >= OUTAGE_MIN)
+            let has_interrupted = starts != self.starts || now - absence.since >= OUTAGE_MIN;
+            absence.is_confirmed && !absence.is_announced && has_interrupted
         };
         let Some(Absence { since, .. }) = self.current.as_ref().filter(is_outage) else {
             return self.last;
@@ -141,9 +148,9 @@ impl Cluster {
     /// Publishes the reachable nodes, and counts the outages of the others.
     fn judge(&self, now: Instant) {
         let others = self.other_nodes();
-        let all = others.iter().copied().chain(self.node());
-        let reachable: BTreeSet<_> = all.filter(|node| self.is_reachable(*node)).collect();
-        let is_own_fault = 2 * reachable.len() <= others.len() || self.is_liveness_stale();
+        let all: BTreeSet<_> = others.iter().copied().chain(self.node()).collect();
+        let reachable: BTreeSet<_> =
+            all.iter().copied().filter(|node| self.is_reachable(*node)).collect();
 
         let mut outages = self.verdicts.outages.lock();
         outages.retain(|node, _| others.contains(node));
@@ -152,7 +159,12 @@ impl Cluster {
             if reachable.contains(&node) {
                 outages.entry(node).or_default().on_reachable(state.starts, now);
             } else if let Some(outages) = outages.get_mut(&node) {
-                outages.on_unreachable(is_own_fault || state.is_stopping, now);
+                let is_confirmed = self.peers.silences().is_suspected_by_most(node, &all);
+                outages.on_unreachable(Absence {
+                    since: now,
+                    is_confirmed,
+                    is_announced: state.is_stopping,
+                });
             }
         }
         drop(outages);
@@ -191,7 +203,7 @@ mod tests {
         absence: Duration,
         running: u32,
     ) -> u32 {
-        outages.on_unreachable(false, *now);
+        outages.on_unreachable(Absence { since: *now, is_confirmed: true, is_announced: false });
         *now += absence;
         let mut waited = 0;
         for _ in 0..running {
@@ -213,17 +225,21 @@ mod tests {
     }
 
     #[test]
-    fn a_brief_suspicion_counts_only_with_a_restart_and_an_excused_absence_never() {
-        for (absence, is_excused, starts, expected) in [
-            (OUTAGE_MIN / 2, false, 0, false),
-            (OUTAGE_MIN / 2, false, 1, true),
-            (OUTAGE_MIN, false, 0, true),
-            (60 * SECOND, true, 1, false),
+    fn a_brief_suspicion_counts_only_with_a_restart_and_an_unconfirmed_or_announced_one_never() {
+        for (absence, is_confirmed, is_announced, starts, expected) in [
+            (OUTAGE_MIN / 2, true, false, 0, false),
+            (OUTAGE_MIN / 2, true, false, 1, true),
+            (OUTAGE_MIN, true, false, 0, true),
+            (60 * SECOND, true, true, 1, false),
+            (60 * SECOND, false, false, 1, false),
         ] {
             let (mut outages, mut now) = (Outages::default(), Instant::now());
             wait_after(&mut outages, &mut now, SECOND, 1);
-            outages.on_unreachable(false, now);
-            outages.on_unreachable(is_excused, now);
+            // The reports of the other nodes arrive after the first pass, and end before the last.
+            let unconfirmed = Absence { since: now, is_confirmed: false, is_announced: false };
+            outages.on_unreachable(unconfirmed);
+            outages.on_unreachable(Absence { since: now, is_confirmed, is_announced });
+            outages.on_unreachable(unconfirmed);
             assert_eq!(outages.is_on_probation(starts, now + absence), expected);
         }
     }

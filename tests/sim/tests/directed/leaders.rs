@@ -1,12 +1,12 @@
-//! Leader transfers away from a full, slow or starved node, and back after its recovery.
+//! Leader transfers away from a full, slow, starved or failing node, and back after its recovery.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use latitude_client::{Level, wire};
-use latitude_sim::Layout;
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
+use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
 use super::script::{SECOND, Script, layout, play, put, regions, split_at};
@@ -164,6 +164,51 @@ fn a_slow_disk_loses_its_leaders_and_waits_twice_as_long_after_a_relapse() {
         }
         Ok(())
     });
+}
+
+/// Cuts links for long enough to replace a leader, and lets the nodes connect again.
+async fn cut_and_heal(test: &Script, cut: fn(&mut Cluster)) {
+    test.on(cut).await;
+    sleep(5 * SECOND).await;
+    test.on(Cluster::heal).await;
+    sleep(4 * SECOND).await;
+}
+
+#[test]
+fn a_node_that_is_cut_off_again_and_again_waits_for_its_leaders() {
+    led_by_n3(9, 4, async |test| {
+        for probation in [0, 15, 30] {
+            cut_and_heal(test, |cluster| cluster.isolate(3)).await;
+            let took = until_n3_leads(test, 4, probation + 3).await?;
+            ensure!(took + 5 * SECOND > probation * SECOND, "the leaders returned after {took:?}");
+        }
+        Ok(())
+    });
+}
+
+/// Repeats a cut that hides n3 from n1, and checks that n1 still returns a leadership to n3 at once.
+fn n1_does_not_blame_n3_for(cut: fn(&mut Cluster)) {
+    led_by_n3(10, 1, async move |test| {
+        for _ in 0..3 {
+            cut_and_heal(test, cut).await;
+        }
+        let term = test.range_of("k").await?.term;
+        test.lead("k", 1).await?;
+        sleep(5 * SECOND).await;
+        let range = test.range_of("k").await?;
+        ensure!(range.leader == 3 && range.term == term + 2, "after term {term}: {range:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_was_cut_off_keeps_no_leader_from_its_peers() {
+    n1_does_not_blame_n3_for(|cluster| cluster.isolate(1));
+}
+
+#[test]
+fn a_link_that_keeps_failing_keeps_no_leader_from_its_other_end() {
+    n1_does_not_blame_n3_for(|cluster| cluster.partition(1, 3));
 }
 
 /// Lets a node run for only 0.1 s in every 0.7 s, and never returns.
