@@ -179,6 +179,7 @@ async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()
     eventually("the thief's open connection ends", async || {
         let error = thief.admin().nodes().await.err().context("the thief is served")?;
         ensure!(error.message.contains("our certificate is revoked"), "{error}");
+        ensure!(error.has_remedy, "{error:?}");
         Ok(())
     })
     .await?;

@@ -184,11 +184,7 @@ impl Failure {
             );
         }
         let hint = match error.reason {
-            // These errors already contain their remedy.
-            Reason::Unreachable if error.message.contains("of the join list") => return None,
-            Reason::Unreachable if error.message.contains("damaged table") => return None,
-            Reason::Unreachable if error.message.contains("has an empty store") => return None,
-            Reason::Unreachable if is_about_tls(&error.message) => return None,
+            _ if error.has_remedy || error.is_keyspace_full => return None,
             Reason::Unreachable => {
                 "check that a node is running at that address; choose another with --to, or start one with `latitude \
                  start`"
@@ -196,26 +192,10 @@ impl Failure {
             Reason::NotInitialized => {
                 "initialize the cluster: run `latitude init` once, against any node"
             }
-            Reason::KeyspaceUnknown => {
-                // The message quotes the name of the keyspace.
-                let name = error.message.split('"').nth(1).unwrap_or("NAME");
-                return Some(format!(
-                    "list the keyspaces with `latitude admin keyspace list`, or create this one with `latitude admin \
-                     keyspace create {name}`"
-                ));
-            }
-            // The type is right, and the message already contains the remedy.
-            Reason::TypeMismatch if error.message.contains("cannot have locks") => return None,
-            Reason::TypeMismatch
-                if error.message.contains("a flag has no operation \"delete\"") =>
-            {
-                "turn the flag off instead, with `latitude flag disable KEY` or `latitude txn --disable KEY`"
-            }
             Reason::TypeMismatch => {
                 "each keyspace has one type (see `latitude admin keyspace list`): choose another keyspace with \
                  --keyspace, or create one with `latitude admin keyspace create NAME --type TYPE`"
             }
-            Reason::ValueTooLarge if error.is_keyspace_full => return None,
             Reason::ValueTooLarge => {
                 "split the value over several keys; `latitude admin keyspace set NAME --value-limit 8MiB` allows a \
                  single value of up to 8 MiB"
@@ -255,10 +235,6 @@ impl Failure {
         };
         Some(hint.to_string())
     }
-}
-
-fn is_about_tls(message: &str) -> bool {
-    message.contains("certificate") || message.contains("TLS")
 }
 
 /// Formats an error with its causes, except those that its message already contains.
@@ -353,11 +329,10 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_keyspace_suggests_the_create_command() {
-        let error =
-            Error::new(Reason::KeyspaceUnknown, "there is no keyspace \"likes\": create it");
-        let (_, text) = report(error, Format::Text);
-        assert!(text.contains("`latitude admin keyspace create likes`"), "{text}");
+    fn a_message_with_a_remedy_gets_no_hint() {
+        let error = Error::new(Reason::Unreachable, "nothing listens at tls.certificate.example");
+        assert!(report(error.clone(), Format::Text).1.contains("\nhint: "));
+        assert!(!report(error.with_remedy(), Format::Text).1.contains("\nhint: "));
     }
 
     #[test]

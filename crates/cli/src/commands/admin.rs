@@ -202,7 +202,7 @@ pub(super) async fn run(
         AdminCommand::Moves => moves::run(&admin, output).await,
         AdminCommand::Plan(args) => plan::run(args, &admin, output).await,
         AdminCommand::Range(command) => range::run(command, &admin, output).await,
-        AdminCommand::Node(command) => node::run(command, &client, output).await,
+        AdminCommand::Node(command) => node::run(command, &client, &args.connect.to, output).await,
         AdminCommand::Rebalancer(command) => rebalancer::run(command, &admin, output).await,
         AdminCommand::Upgrade(upgrade::UpgradeCommand::Finish) => {
             upgrade::finish(&admin, output).await

@@ -182,12 +182,13 @@ impl TxnArgs {
                     let name = parts[0].keyspace;
                     let keyspaces = handle.client().admin().keyspaces().await?;
                     let settings = keyspaces.iter().find(|listed| listed.name == name);
-                    if settings.is_some_and(|settings| !settings.group_separator.is_empty()) {
-                        // The node's message starts with the names of SDK calls.
-                        let rule = error.message.find("can use only").unwrap_or(0);
+                    let separator = settings.map(|settings| &settings.group_separator);
+                    if let Some(separator) = separator.filter(|separator| !separator.is_empty()) {
+                        // The node's message names the calls of the SDKs.
                         error.message = format!(
-                            "without --in, a transaction {}; or put `--in {name}` before the keys to span groups",
-                            &error.message[rule..]
+                            "without --in, a transaction can use only the keys of one group: give them the same \
+                             prefix up to their first `{}`, or put `--in {name}` before the keys to span groups",
+                            separator.escape_ascii()
                         );
                         return Err(error);
                     }

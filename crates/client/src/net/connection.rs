@@ -170,7 +170,7 @@ impl OwnCluster {
         let message = format!(
             "the node at {address} is from before the cluster's recovery: stop it, and erase its store"
         );
-        Err(Error::new(Reason::Unreachable, message))
+        Err(Error::new(Reason::Unreachable, message).with_remedy())
     }
 
     /// Fails if the client has a cluster, and the node at `address` belongs to another one.
@@ -182,6 +182,6 @@ impl OwnCluster {
             "the node at {address} belongs to another cluster ({found}) than this client ({own}): check the address, \
              or start a new client if the cluster was replaced"
         );
-        Err(Error::new(Reason::Unreachable, message))
+        Err(Error::new(Reason::Unreachable, message).with_remedy())
     }
 }

@@ -14,6 +14,7 @@ use super::confirm::confirm;
 use super::nodes::{node_json, nodes_table};
 use super::plan::blocked_lines;
 use super::status::poll;
+use crate::address::Address;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::human::count;
@@ -79,6 +80,7 @@ const RESTART_WITHIN: Duration = Duration::from_secs(60);
 pub(super) async fn run(
     command: NodeCommand,
     client: &Client,
+    to: &[Address],
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let admin = &client.admin();
@@ -86,7 +88,7 @@ pub(super) async fn run(
         NodeCommand::CanStop { node, wait } => can_stop(node, wait, client, output).await,
         NodeCommand::Decommission { node, wait } => {
             warn_of_relay(node, admin, output).await?;
-            decommission(node, wait, admin, output).await
+            decommission(node, wait, client, to, output).await
         }
         NodeCommand::Recommission { node } => {
             let status = admin.set_node(node, NodeState::Up).await?;
@@ -126,9 +128,11 @@ fn print(status: &NodeStatus, text: &str, output: &mut Output<'_>) -> Result<(),
 async fn decommission(
     node: NodeId,
     wait: Duration,
-    admin: &Admin,
+    client: &Client,
+    to: &[Address],
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    let admin = &client.admin();
     let mut status = admin.set_node(node, NodeState::Leaving).await?;
     output.note(&format!(
         "warning: Python, TypeScript and Go clients use only the nodes in their URLs: update every URL that \
@@ -136,19 +140,24 @@ async fn decommission(
         status.address
     ))?;
     let begun = Instant::now();
-    let (mut held, mut since) = (u32::MAX, begun);
+    // Whether another node has been down since a replica last moved. The rebalancer notices its return late.
+    let (mut held, mut since, mut was_other_down) = (u32::MAX, begun, false);
     while status.state() == NodeState::Leaving {
         if status.replicas != held {
-            (held, since) = (status.replicas, Instant::now());
+            (held, since, was_other_down) = (status.replicas, Instant::now(), false);
             if output.format() == Format::Text && held > 0 {
                 output.note(&format!("{node} holds {}", count(held.into(), "replica")))?;
             }
         }
         // A node that is down cannot replicate its local writes, so there is no point in waiting.
         let is_stalled = since.elapsed() >= STALLED_AFTER || !status.live;
-        let blocked =
-            if is_stalled { empty_if_gone(node, blocked(admin).await)? } else { Vec::new() };
-        if gives_up(&blocked, status.live, since.elapsed()) || begun.elapsed() >= wait {
+        let blocked = match is_stalled {
+            true => empty_if_gone(node, client, to, blocked(admin).await).await?,
+            false => Vec::new(),
+        };
+        if gives_up(&blocked, status.live, was_other_down, since.elapsed())
+            || begun.elapsed() >= wait
+        {
             let text = format!(
                 "{node} is leaving, and still holds {}. {}",
                 count(held.into(), "replica"),
@@ -175,7 +184,8 @@ async fn decommission(
         if !is_stalled {
             sleep(POLL_EVERY).await;
         }
-        let nodes = empty_if_gone(node, admin.nodes().await)?;
+        let nodes = empty_if_gone(node, client, to, admin.nodes().await).await?;
+        was_other_down |= nodes.iter().any(|other| other.node != node.0 && !other.live);
         match nodes.into_iter().find(|other| NodeId(other.node) == node) {
             Some(now) => status = now,
             None => status.set_state(NodeState::Gone),
@@ -194,25 +204,35 @@ async fn decommission(
 }
 
 /// Whether to stop waiting for these blocked moves. `is_live` concerns the leaving node.
-fn gives_up(blocked: &[String], is_live: bool, stalled_for: Duration) -> bool {
-    let may_be_restart = is_live
-        && stalled_for < RESTART_WITHIN
-        && blocked.iter().any(|why| why.contains("unreachable"));
+fn gives_up(
+    blocked: &[String],
+    is_live: bool,
+    was_other_down: bool,
+    stalled_for: Duration,
+) -> bool {
+    let may_be_restart = is_live && was_other_down && stalled_for < RESTART_WITHIN;
     !blocked.is_empty() && !may_be_restart
 }
 
 /// Treats the refusal of a node that has left as an empty list, because `--to` may name only that node. A node that
-/// merely stops has the same reason, so the message decides.
-fn empty_if_gone<T>(node: NodeId, listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
-    let has_left = format!("{node} has left the cluster");
-    match listed {
-        Err(error)
-            if error.reason == Reason::ShuttingDown && error.message.starts_with(&has_left) =>
-        {
-            Ok(Vec::new())
+/// merely stops has the same reason, so its status decides.
+async fn empty_if_gone<T>(
+    node: NodeId,
+    client: &Client,
+    to: &[Address],
+    listed: Result<Vec<T>, Error>,
+) -> Result<Vec<T>, Error> {
+    if listed.as_ref().is_err_and(|error| error.reason == Reason::ShuttingDown) {
+        let is_member =
+            |other: &NodeStatus| other.node == node.0 && other.state() != NodeState::Gone;
+        for address in to {
+            let Ok(status) = client.status_of(address.as_str()).await else { continue };
+            if status.node == node.0 && !status.nodes.iter().any(is_member) {
+                return Ok(Vec::new());
+            }
         }
-        listed => listed,
     }
+    listed
 }
 
 /// The reasons why replicas cannot move, one per line.
@@ -299,11 +319,11 @@ mod tests {
 
     #[test]
     fn a_decommission_outlasts_the_restart_of_another_node() {
-        let blocked = |cause: &str| [format!("no node in region eu can take a replica ({cause})")];
-        assert!(!gives_up(&blocked("1 unreachable"), true, STALLED_AFTER));
-        assert!(gives_up(&blocked("1 unreachable"), true, RESTART_WITHIN));
-        assert!(gives_up(&blocked("1 unreachable"), false, Duration::ZERO));
-        assert!(gives_up(&blocked("1 leaving"), true, STALLED_AFTER));
-        assert!(!gives_up(&[], true, RESTART_WITHIN));
+        let blocked = ["no node in region eu can take a replica".to_owned()];
+        assert!(!gives_up(&blocked, true, true, STALLED_AFTER));
+        assert!(gives_up(&blocked, true, true, RESTART_WITHIN));
+        assert!(gives_up(&blocked, false, true, Duration::ZERO));
+        assert!(gives_up(&blocked, true, false, STALLED_AFTER));
+        assert!(!gives_up(&[], true, false, RESTART_WITHIN));
     }
 }

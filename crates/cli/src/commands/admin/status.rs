@@ -172,9 +172,10 @@ fn status_text(status: &StatusReply) -> String {
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
-        let lacks_inodes =
-            status.warnings.iter().any(|warning| warning.contains("short of inodes"));
-        free += if lacks_inodes { ", but short of inodes" } else { ", below --free-space-floor" };
+        free += match status.lacks_inodes {
+            true => ", but short of inodes",
+            false => ", below --free-space-floor",
+        };
         free += ": writes are rejected, or sent to a node with room";
     }
     let snapshots =
@@ -331,9 +332,8 @@ mod tests {
         let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
         let line = "free space  5 MiB, below --free-space-floor: writes are rejected";
         assert!(status_text(&full).contains(line));
-        let warnings = vec!["the disk of this node is short of inodes".into()];
         let line = "free space  5 MiB, but short of inodes: writes are rejected";
-        assert!(status_text(&StatusReply { warnings, ..full }).contains(line));
+        assert!(status_text(&StatusReply { lacks_inodes: true, ..full }).contains(line));
     }
 
     #[test]

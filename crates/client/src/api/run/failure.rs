@@ -42,6 +42,7 @@ impl Run<'_> {
                 error.reason = cause.reason;
             }
             error.missing_quorum = cause.missing_quorum.clone();
+            error.has_remedy = cause.has_remedy || last.has_remedy;
         }
         Error { message, ..error }
     }

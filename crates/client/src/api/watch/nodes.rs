@@ -30,7 +30,8 @@ impl Inner {
             match failures.iter().position(is_final) {
                 Some(index) => failures.swap_remove(index),
                 None => self.cluster_replaced().unwrap_or_else(|| {
-                    Error::new(Reason::Unreachable, failures.swap_remove(0).message)
+                    let Error { message, has_remedy, .. } = failures.swap_remove(0);
+                    Error { has_remedy, ..Error::new(Reason::Unreachable, message) }
                 }),
             }
         })

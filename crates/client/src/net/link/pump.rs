@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, Reason, Result, Timestamp};
+use latitude_types::{Error, NodeId, Outcome, Reason, Result, Timestamp};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Streaming;
@@ -281,11 +281,11 @@ impl<'a> Pump<'a> {
         self.shared.suspect.store(true, Ordering::Relaxed);
         *self.shared.contact.lock() = Contact::Failed;
         *self.shared.progress.lock() = Progress::default();
+        let why =
+            Error { has_remedy: why.has_remedy, ..Error::new(Reason::Unreachable, &why.message) };
         for (_, caller) in std::mem::take(&mut self.pending) {
-            let error = Error::unknown(Reason::Unreachable, why.message.clone());
-            caller.answer(Err(error));
+            caller.answer(Err(Error { outcome: Outcome::Unknown, ..why.clone() }));
         }
-        let why = Error::new(Reason::Unreachable, why.message.clone());
         for job in self.backlog.drain(..) {
             job.refuse(&why);
         }

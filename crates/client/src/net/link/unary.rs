@@ -160,7 +160,7 @@ impl Shared {
             (None, Some(cause)) => format!("the connection to {} failed: {cause}", self.address),
             (None, None) => format!("{}: {}", self.address, error.message),
         };
-        Error { message, ..error }
+        Error { message, has_remedy: error.has_remedy || untrusted.is_some(), ..error }
     }
 
     /// Sends `Hello`, and fails if the node is too old or belongs to another cluster.
