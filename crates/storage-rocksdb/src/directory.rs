@@ -19,7 +19,6 @@ pub(crate) const IDENTITY: &str = "LATITUDE";
 /// The temporary name of the identity file. A crash may leave it behind.
 const IDENTITY_NEW: &str = "LATITUDE.new";
 const FIRST_LINE: &str = "Latitude store";
-const NEWER: &str = "written by a newer Latitude";
 /// A directory that file systems create on an empty volume.
 const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) const DATABASE: &str = "db";
@@ -171,8 +170,14 @@ pub(crate) fn lock_for_salvage(path: &Path) -> Result<File> {
     if !path.join(DATABASE).is_dir() {
         return Err(no_store(path, "it has no directory `db`"));
     }
+    let is_ours = |text: Vec<u8>| text.starts_with(format!("{FIRST_LINE}\n").as_bytes());
     match read_identity(path) {
-        Err(error) if error.message.contains(NEWER) => Err(error),
+        // A newer version has written the store.
+        Err(error)
+            if error.kind == Kind::Format && fs::read(path.join(IDENTITY)).is_ok_and(is_ours) =>
+        {
+            Err(error)
+        }
         _ => lock(path),
     }
 }
@@ -238,7 +243,7 @@ fn parse_identity(text: &str) -> Result<StoreId, (Kind, String)> {
     let format: u32 =
         field(lines.next(), "format").and_then(|n| n.parse().ok()).ok_or_else(damaged)?;
     if format > FORMAT {
-        let why = format!("{NEWER} (format {format}; this one knows {FORMAT})");
+        let why = format!("written by a newer Latitude (format {format}; this one knows {FORMAT})");
         return Err((Kind::Format, why));
     }
     let store: StoreId =
@@ -330,6 +335,16 @@ mod tests {
         fs::create_dir(path.path().join(LOST_AND_FOUND)).unwrap();
         assert_eq!(kind(Directory::open(path.path())), Some(Kind::Format));
         assert_eq!(Directory::open_or_create(path.path(), ID).unwrap().store(), ID);
+    }
+
+    #[test]
+    fn salvage_refuses_only_the_identity_of_a_newer_format() {
+        let path = tempfile::tempdir().unwrap();
+        fs::create_dir(path.path().join(DATABASE)).unwrap();
+        for (text, is_refused) in [(identity(FORMAT + 1, ID), true), ("damaged".into(), false)] {
+            fs::write(path.path().join(IDENTITY), text).unwrap();
+            assert_eq!(lock_for_salvage(path.path()).is_err(), is_refused);
+        }
     }
 
     #[test]
