@@ -52,7 +52,10 @@ type Error struct {
 	Outcome Outcome
 	// Message is for people, and can change.
 	Message string
-	cause   error
+	// KeyspaceFull is true if the reason is VALUE_TOO_LARGE because the keyspace is above its size
+	// limit, so that a smaller value may fail too.
+	KeyspaceFull bool
+	cause        error
 }
 
 func (e *Error) Error() string {
@@ -96,7 +99,7 @@ func invalid(format string, args ...any) *Error {
 
 // rejected is the error for a failure that no retry can correct.
 func rejected(failure *pb.Error) *Error {
-	return newError(Reason(failure.Reason), "%s", failure.Message)
+	return &Error{Reason: Reason(failure.Reason), Outcome: NotApplied, Message: failure.Message, KeyspaceFull: failure.KeyspaceFull}
 }
 
 // gaveUp is the error of a call that was cancelled or has no time left. last may be nil.
@@ -117,7 +120,7 @@ func gaveUp(ctx context.Context, last *pb.Error) *Error {
 // unfinished is the error of a call that has failed after it had an effect. err may be nil.
 func unfinished(err error, progress string) error {
 	if failed, ok := errors.AsType[*Error](err); ok {
-		return &Error{failed.Reason, Unknown, failed.Message + ": " + progress, failed.cause}
+		return &Error{failed.Reason, Unknown, failed.Message + ": " + progress, failed.KeyspaceFull, failed.cause}
 	}
 	return err
 }

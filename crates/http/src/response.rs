@@ -330,6 +330,7 @@ pub(crate) fn failure(error: &v1::Error) -> (StatusCode, Json) {
     let outcome = if is_known { "NOT_APPLIED" } else { "UNKNOWN" };
     let message = if reason == Reason::IdReused { KEY_REUSED } else { &error.message };
     let body = with_error(json!({}), &error.reason, outcome, message);
+    let body = with(body, "keyspace_full", error.keyspace_full.then_some(true));
     (status, with(body, "retry_after_ms", Some(error.retry_after_ms).filter(|ms| *ms > 0)))
 }
 

@@ -14,11 +14,12 @@ from ._written_keys import addresses_of
 from .errors import (
     BLOCKS_SESSION,
     LatitudeError,
-    UnknownOutcomeError,
     gave_up,
     is_temporary,
+    rejected,
     session_reset,
     timed_out,
+    unknown,
     unreachable,
 )
 from .v1 import latitude_pb2 as pb
@@ -173,7 +174,7 @@ class Call:
             if self._trace:
                 self._trace.end(error=error)
             if self._is_unknown and isinstance(error, LatitudeError):
-                raise UnknownOutcomeError(error.reason, error.message) from None
+                raise unknown(error) from None
             raise
         finally:
             self._end()
@@ -274,7 +275,7 @@ class Call:
             if not is_temporary(outcome):
                 if outcome.reason == "TOO_MANY_REQUESTS":
                     raise gave_up(last)
-                raise LatitudeError(outcome.reason, outcome.message)
+                raise rejected(outcome)
             # A node that serves nothing is as useless as a dead one, so leaving it is free.
             is_free = link is None or (self._moves(link, outcome) and not link.is_serving()) or link.failure is not None
             needs_budget = not is_free and outcome.reason in OVERLOAD and not self._context.is_urgent

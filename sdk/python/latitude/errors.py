@@ -13,6 +13,9 @@ class LatitudeError(Exception):
     Test `reason`, such as "KEYSPACE_UNKNOWN", because messages can change.
     """
 
+    keyspace_full: bool = False
+    """For "VALUE_TOO_LARGE": the keyspace is above its size limit, so a smaller value may fail too."""
+
     _is_result = False
     _is_temporary = False
 
@@ -53,6 +56,20 @@ def as_result(error: LatitudeError) -> LatitudeError:
     """The error as a result of a batch."""
     error._is_result = True
     return error.with_traceback(None)
+
+
+def rejected(failure: types.Error) -> LatitudeError:
+    """The error for the last failure of a call."""
+    error = LatitudeError(failure.reason, failure.message)
+    error.keyspace_full = failure.keyspace_full
+    return error
+
+
+def unknown(last: LatitudeError) -> UnknownOutcomeError:
+    """The error of a write of which an attempt may have been applied."""
+    error = UnknownOutcomeError(last.reason, last.message)
+    error.keyspace_full = last.keyspace_full
+    return error
 
 
 def gave_up(last: types.Error) -> LatitudeError:

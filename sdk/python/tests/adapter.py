@@ -81,7 +81,8 @@ def plain(result):
         case latitude.Taken():
             return fields("allowed")
         case latitude.LatitudeError():
-            return {"error": result.reason, "unknown": isinstance(result, latitude.UnknownOutcomeError)}
+            details = fields("keyspace_full") if result.keyspace_full else {}
+            return {"error": result.reason, "unknown": isinstance(result, latitude.UnknownOutcomeError)} | details
     return result
 
 

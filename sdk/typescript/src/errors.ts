@@ -10,10 +10,13 @@ export class LatitudeError extends Error {
   /** Such as "KEYSPACE_UNKNOWN". Test this, because messages can change. */
   readonly reason: string;
   readonly outcome: Outcome = "notApplied";
+  /** For "VALUE_TOO_LARGE": the keyspace is above its size limit, so a smaller value may fail too. */
+  readonly keyspaceFull: boolean;
 
-  constructor(reason: string, message: string, options?: { cause?: unknown }) {
+  constructor(reason: string, message: string, options?: { cause?: unknown; keyspaceFull?: boolean }) {
     super(`${reason}: ${message}`, options);
     this.reason = reason;
+    this.keyspaceFull = options?.keyspaceFull ?? false;
   }
 
   /** Whether no node could serve the session. To go on without its guarantees, repeat the call in a new session. */
@@ -29,7 +32,7 @@ export class UnknownOutcomeError extends LatitudeError {
 
   /** `last` is the error that ended the retries. */
   constructor(last: LatitudeError) {
-    super(last.reason, "", "cause" in last ? { cause: last.cause } : undefined);
+    super(last.reason, "", { keyspaceFull: last.keyspaceFull, ...("cause" in last && { cause: last.cause }) });
     this.message = `${last.message} (the write may have been applied)`;
   }
 }

@@ -25,12 +25,13 @@ export class Failure {
     readonly isTemporary: boolean,
     public mayHaveApplied: boolean,
     readonly retryAfterMs: number,
+    readonly keyspaceFull = false,
   ) {}
 
-  static of({ code, reason, message, outcome, retryAfterMs }: types.Error): Failure {
+  static of({ code, reason, message, outcome, retryAfterMs, keyspaceFull }: types.Error): Failure {
     // Another node may accept a token that is ahead of this one's clock.
     const isTemporary = TEMPORARY.includes(code) || reason === "TOKEN_FROM_FUTURE";
-    return new Failure(reason, message, isTemporary, outcome !== types.Outcome.NOT_APPLIED, retryAfterMs);
+    return new Failure(reason, message, isTemporary, outcome !== types.Outcome.NOT_APPLIED, retryAfterMs, keyspaceFull);
   }
 
   /** The request was not sent. */
@@ -82,7 +83,7 @@ export class Failure {
   }
 
   toError(): LatitudeError {
-    const error = new LatitudeError(this.reason, this.message);
+    const error = new LatitudeError(this.reason, this.message, { keyspaceFull: this.keyspaceFull });
     if (this.isTemporary) temporaryErrors.add(error);
     return error;
   }

@@ -49,7 +49,10 @@ function version({ time, writer, sequence }) {
 
 /** A result with the field names of the Python SDK. */
 function plain(result) {
-  if (result instanceof LatitudeError) return { error: result.reason, unknown: result instanceof UnknownOutcomeError };
+  if (result instanceof LatitudeError) {
+    const details = result.keyspaceFull ? { keyspace_full: true } : {};
+    return { error: result.reason, unknown: result instanceof UnknownOutcomeError, ...details };
+  }
   if (result instanceof Error) return { error: result.stack };
   if (Array.isArray(result)) return result.map(plain);
   if (typeof result !== "object" || result instanceof Uint8Array) return result;

@@ -41,6 +41,11 @@ async fn a_full_keyspace_rejects_only_the_writes_of_a_batch_that_add_data() -> R
             ensure!(statuses == [200, 413, 200, 413, 413], "{level}: {statuses:?}");
         }
     }
+    let refused = api.expect(413, "PUT /kv/default/new 1", &[]).await?.json();
+    ensure!(refused["keyspace_full"] == true, "{refused}");
+    let large = format!("PUT /kv/default/new {}", "x".repeat((1 << 20) + 1));
+    let refused = api.expect(413, &large, &[]).await?.json();
+    ensure!(refused.get("keyspace_full").is_none(), "{refused}");
     let sum = api.json(r#"POST /kv/counter/a?level=strict {"add": 0}"#).await?;
     ensure!(sum["sum"] == 5, "{sum}");
     node.stop().await?;

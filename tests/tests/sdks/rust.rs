@@ -370,7 +370,11 @@ fn version(of: WriteTime) -> Value {
 }
 
 fn failure(error: Error) -> Value {
-    json!({"error": error.reason.name(), "unknown": error.may_have_applied()})
+    let mut result = json!({"error": error.reason.name(), "unknown": error.may_have_applied()});
+    if error.is_keyspace_full {
+        result["keyspace_full"] = json!(true);
+    }
+    result
 }
 
 /// An absent time is unlimited, and a negative one is zero.

@@ -25,7 +25,11 @@ func plain(result any) any {
 		if !errors.As(r, &failed) {
 			return object{"error": r.Error()}
 		}
-		return object{"error": failed.Reason, "unknown": errors.Is(r, latitude.ErrUnknownOutcome)}
+		result := object{"error": failed.Reason, "unknown": errors.Is(r, latitude.ErrUnknownOutcome)}
+		if failed.KeyspaceFull {
+			result["keyspace_full"] = true
+		}
+		return result
 	case []byte:
 		return orNull(string(r), r != nil)
 	case []latitude.Entry:

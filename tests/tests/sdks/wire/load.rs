@@ -163,6 +163,32 @@ async fn a_retry_after_overload_waits_for_the_hint() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_error_shows_whether_the_keyspace_is_full() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    side_by_side(&ONE_NODE, async |mut scene| {
+        for (keyspace_full, is_unknown) in [(false, false), (true, false), (true, true)] {
+            let put = scene.put(None);
+            if is_unknown {
+                scene.next().await?.fail(Code::Unavailable, "LEADER_CHANGED", v1::Outcome::Unknown);
+            }
+            let refusal = v1::Error {
+                code: Code::InvalidArgument as i32,
+                reason: "VALUE_TOO_LARGE".into(),
+                outcome: v1::Outcome::NotApplied as i32,
+                keyspace_full,
+                ..Default::default()
+            };
+            scene.next().await?.reply(CLOCK, "", v1::reply::Result::Error(refusal));
+            let result = put.await?;
+            let shown = (result["keyspace_full"] == true, result["unknown"] == true);
+            ensure!(shown == (keyspace_full, is_unknown), "{result}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn typescript_passes_the_tests_of_its_queue_and_its_retries() -> Result<()> {
     latitude_tests::needs!(SDKS);
     install::shell(install::typescript().await?, "node source/test/load.mjs").await.map(drop)
