@@ -45,7 +45,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const STUCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum time between two warnings about the connection limit.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
-/// A connection with this many watches gathers its small writes. With fewer, the extra turn of its task gains nothing.
+/// A connection with this many watches gathers its small writes. With fewer, the extra poll of its task gains nothing.
 const GATHERING_WATCHES_MIN: usize = 4;
 
 /// The kind of sender, derived from the request's path.

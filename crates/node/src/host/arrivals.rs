@@ -31,7 +31,7 @@ impl<Id: Copy + Ord> Arrivals<Id> {
         *self.recent.entry(id).or_insert(self.older.remove(&id).unwrap_or(now))
     }
 
-    /// Forgets a write that has had its turn.
+    /// Forgets a write that has left its queue.
     pub(crate) fn passed(&mut self, id: &Id) {
         self.recent.remove(id);
         self.older.remove(id);

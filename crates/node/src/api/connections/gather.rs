@@ -4,11 +4,11 @@
 //! event would cost one system call and one TCP segment for each watch.
 //!
 //! ```text
-//!   turn 1   write ─▶ buffer, and wake this task    the other watches run, and add their frames
-//!   turn 2   read  ─▶ first send the buffer
+//!   poll 1   write ─▶ buffer, and wake this task    the other watches run, and add their frames
+//!   poll 2   read  ─▶ first send the buffer
 //! ```
 //!
-//! HAZARD: a flush does not send the buffer. That is correct only for HTTP/2, which reads in each turn of its task.
+//! HAZARD: a flush does not send the buffer. That is correct only for HTTP/2, which reads in each poll of its task.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -33,7 +33,7 @@ impl GatheringIo {
         Self { io, gathered: None }
     }
 
-    /// Keeps a write for the task's next turn, if it fits. Returns its length.
+    /// Keeps a write for the task's next poll, if it fits. Returns its length.
     fn gather(&mut self, parts: &[IoSlice<'_>], cx: &Context<'_>) -> Option<usize> {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let fits = self.gathered.as_ref().map_or(0, Vec::len) + len <= GATHERED_MAX;

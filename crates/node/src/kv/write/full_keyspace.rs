@@ -80,7 +80,7 @@ impl Serving<'_> {
                 self.reject(operation, conditions)?;
                 return Ok(claim);
             }
-            // The write has had its turn at the locks, so the holder's Finish is normally in flight.
+            // The write has passed the queue at the locks, so the holder's Finish is normally in flight.
             drop(claim);
             let unlocked = locks.wait_for(|locks| !self.meets_prepared_write(locks, &id));
             if !timeout_at(self.short_deadline(), unlocked).await.is_ok_and(|locks| locks.is_ok()) {
