@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use latitude_range::VersionTable;
-use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 
 use crate::apply::feed::ChangeBuffers;
 use crate::apply::floors::FloorsInUse;
@@ -14,6 +12,7 @@ use crate::log::{CacheBudget, LogBudget, LogRoom};
 use crate::replication::pacing::spares::Spares;
 use crate::runtime::stages::Stages;
 use crate::snapshot::SnapshotSettings;
+use crate::turns::Turns;
 
 /// The caches and budgets of one node. Cheap to clone.
 #[derive(Clone)]
@@ -21,8 +20,7 @@ pub struct SharedState {
     background: Arc<BackgroundBudget>,
     stages: Stages,
     pub(crate) versions: Arc<VersionTable>,
-    /// One permit for each replica that may apply changes of large collections at a time. No request uses them.
-    pub(crate) large_applies: Arc<Semaphore>,
+    heavy_work: Arc<Turns>,
     change_buffers: ChangeBuffers,
     expiry_hints: Arc<Hints>,
     floors_in_use: Arc<FloorsInUse>,
@@ -41,12 +39,11 @@ impl Default for SharedState {
 impl SharedState {
     /// Empty caches, with the log limits of `settings`.
     pub fn new(settings: &SnapshotSettings, background: BackgroundBudget) -> Self {
-        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self {
             background: Arc::new(background),
             stages: Stages::default(),
             versions: Arc::default(),
-            large_applies: Arc::new(Semaphore::new((threads / 2).max(2))),
+            heavy_work: Arc::default(),
             change_buffers: ChangeBuffers::default(),
             expiry_hints: Arc::default(),
             floors_in_use: Arc::default(),
@@ -65,6 +62,11 @@ impl SharedState {
     /// The order in which the tasks of all replicas run.
     pub fn stages(&self) -> &Stages {
         &self.stages
+    }
+
+    /// The node's one pool for long computations: those of requests, and changes of large collections.
+    pub fn heavy_work(&self) -> &Arc<Turns> {
+        &self.heavy_work
     }
 
     /// The change buffers of all replicas.

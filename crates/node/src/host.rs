@@ -19,18 +19,19 @@ pub(crate) mod large_frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
+pub(crate) mod priority;
 mod removal;
 pub(crate) mod settings;
 pub(crate) mod stages;
 pub(crate) mod syncs;
 pub(crate) mod tasks;
 pub(crate) mod throttle;
-pub(crate) mod turns;
+pub(crate) mod write_queue;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use latitude_consensus::Committer;
+use latitude_consensus::{Committer, Turns};
 use latitude_directory::Address;
 use latitude_placement::load::CpuWindow;
 use latitude_rpc::net::Net;
@@ -48,7 +49,7 @@ use self::ports::{CpuMeter, StallMeter};
 use self::settings::RuntimeSettings;
 use self::tasks::Tasks;
 use self::throttle::Throttle;
-use self::turns::Turns;
+use self::write_queue::WriteQueue;
 
 /// The resources and the life cycle of one node.
 pub(crate) struct Host {
@@ -74,8 +75,9 @@ pub(crate) struct Host {
     pub(crate) draining: AtomicBool,
     pub(crate) disk: disk::Shortages,
     pub(crate) throttle: Throttle,
-    /// The large replies and events that wait to be encoded as JSON.
-    pub(crate) encodings: Turns,
+    pub(crate) write_queue: Arc<WriteQueue>,
+    /// The one pool for filters, large collections and large replies.
+    pub(crate) heavy_work: Arc<Turns>,
     /// The watches that wait to build a large frame.
     pub(crate) large_frames: Turns,
     pub(crate) cpu: Mutex<CpuWindow>,

@@ -63,7 +63,6 @@ use self::write_ids::OwnIds;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::host::arrivals::Arrivals;
-use crate::host::turns::Turns;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::streams::Streams;
@@ -90,12 +89,8 @@ pub(crate) struct Kv {
     pub(crate) consumers: Arc<Mutex<Vec<consumers::Consumer>>>,
     delta_signals: Arc<DeltaSignals>,
     watches: Arc<SharedWatches>,
-    /// The pages of queries, and those of watches that scan collections.
-    queries: Arc<Turns>,
-    /// The other reads of large collections, and the rows that they share.
-    large_reads: Arc<Turns>,
+    /// The large collections that reads have decoded.
     shared_rows: Arc<SharedRows>,
-    large_writes: Arc<Turns>,
     /// One permit for each transaction whose spans may be walked at a time.
     walks: Arc<Semaphore>,
     cuts: Arc<Cuts>,
@@ -121,10 +116,7 @@ impl Kv {
             cuts: Arc::default(),
             delta_signals: Arc::default(),
             watches: Arc::default(),
-            queries: Arc::default(),
-            large_reads: Arc::default(),
             shared_rows: Arc::default(),
-            large_writes: Arc::new(write::large::turns(&replicas.host)),
             walks: Arc::new(Semaphore::new(commit::walk::WALKS_MAX)),
             used_ranges: Arc::default(),
             pins: Arc::default(),

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use latitude_clock::HybridClock;
-use latitude_consensus::{BackgroundBudget, Committer, Failpoints, SharedState, Snapshots};
+use latitude_consensus::{BackgroundBudget, Committer, Failpoints, SharedState, Snapshots, Turns};
 use latitude_directory::{Address, Directory};
 use latitude_storage::{Batch, Engine};
 use latitude_types::StoreId;
@@ -46,7 +46,7 @@ use crate::host::settings::RuntimeSettings;
 use crate::host::syncs::TimedFlush;
 use crate::host::tasks::{Tasks, spawn_detached};
 use crate::host::throttle::Throttle;
-use crate::host::turns::Turns;
+use crate::host::write_queue::WriteQueue;
 use crate::host::{Host, large_frames};
 use crate::kv::Kv;
 use crate::replica::Replicas;
@@ -166,6 +166,7 @@ impl Node {
             Connections::new(config.limits.connections_max, config.limits.unsent_bytes_max);
         let host = Arc::new(Host {
             settings: RuntimeSettings::new(&config, process),
+            write_queue: WriteQueue::new(config.limits.large_write_bytes()),
             config,
             address,
             listens_on,
@@ -182,7 +183,7 @@ impl Node {
             draining: AtomicBool::new(false),
             disk: Shortages::default(),
             throttle: Throttle::default(),
-            encodings: Turns::default(),
+            heavy_work: Arc::clone(shared.heavy_work()),
             large_frames: Turns::new(large_frames::TURNS_MAX),
             cpu: Mutex::default(),
             stalls,
@@ -356,6 +357,7 @@ fn join(
         host.committer.clone(),
         &host.config.limits,
         host.metrics.local_writes.clone(),
+        Arc::clone(&host.write_queue),
     )
     .map_err(|error| {
         format!("the store's local writes cannot be read: {error}. {REPLACE_STORE}")

@@ -80,6 +80,7 @@ use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
 use crate::host::metrics::local_writes::LocalWrites;
+use crate::host::write_queue::WriteQueue;
 use crate::replica::Replicas;
 pub(crate) use checkpoint::persisted_watermarks;
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, unmet_logs};
@@ -214,6 +215,7 @@ impl Streams {
         committer: Committer,
         limits: &Limits,
         metrics: LocalWrites,
+        write_queue: Arc<WriteQueue>,
     ) -> Result<(Self, Folder), String> {
         let mut unclaimed = Unclaimed::default();
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
@@ -258,7 +260,7 @@ impl Streams {
             followers: Followers::default(),
             followed: BTreeMap::new(),
             delivery: delivery::Delivery::default(),
-            flow_control: flow_control::FlowControl::default(),
+            flow_control: flow_control::FlowControl::new(write_queue),
             locks: BTreeMap::new(),
             postponements: BTreeMap::new(),
             surveys: surveys::Surveys::default(),

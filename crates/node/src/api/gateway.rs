@@ -28,7 +28,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::admission::keeps_or_frees_lock;
 use self::admission::{Admission, Permit};
 use self::rights::{authorize, authorize_commit};
 use self::slow_log::{SlowLog, Timed};
@@ -41,6 +40,7 @@ use crate::cluster::startup::AfterJoin;
 use crate::host::Host;
 use crate::host::frames::error_reply;
 use crate::host::metrics::CommandLabels;
+use crate::host::priority::Priority;
 use crate::host::stages::{Stage, Timeline};
 use crate::kv::deadlines::give_up_at;
 use crate::kv::request::{Request, keyspace_of};
@@ -178,7 +178,9 @@ impl Gateway {
         principal.confirm(&self.auth)?;
         let quota = Quota::of(&self.auth.cluster, principal);
         match &quota {
-            Some(quota) if keeps_or_frees_lock(command) => quota.admit_call(&self.auth).await?,
+            Some(quota) if Priority::of(command) == Priority::HeldLock => {
+                quota.admit_call(&self.auth).await?;
+            }
             Some(quota) => {
                 let size = |operation: &Wire| (operation.key_count(), operation.encoded_len());
                 let (keys, bytes) = command.operation.as_ref().map_or((1, 0), size);

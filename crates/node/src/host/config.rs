@@ -108,7 +108,7 @@ pub struct Limits {
     pub memory_bytes: u64,
     /// The maximum number of requests in flight.
     pub requests_in_flight_max: usize,
-    /// The bytes of log entries in flight that the node's busy ranges divide, if their voters are near.
+    /// The bytes of log entries in flight that the node's busy ranges divide, if their voters share a site.
     pub entry_budget_bytes: usize,
     /// Writes are refused while the free disk space is below this many bytes, or below the store's own needs.
     /// 0 disables the check.
@@ -149,6 +149,13 @@ pub struct Limits {
     pub short_span_rows_max: usize,
     /// That check fails beyond this many.
     pub walked_rows_max: usize,
+}
+
+impl Limits {
+    /// The bytes of large writes in flight. With three budgets, one range can still fill its entries.
+    pub(crate) fn large_write_bytes(&self) -> u64 {
+        3 * self.entry_budget_bytes as u64
+    }
 }
 
 impl Default for Limits {

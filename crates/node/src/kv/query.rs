@@ -10,7 +10,6 @@ use latitude_range::{Query, Value};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::typed_value::Value as Typed;
-use latitude_storage::Lane;
 use latitude_types::{Aggregate, Error, KeyspaceId, Level, Reason};
 use tokio::time::{Instant, timeout_at};
 
@@ -91,7 +90,7 @@ pub(super) async fn in_background<T: Send + 'static>(
     until: Instant,
     step: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let done = kv.queries.run((&*kv.host.engine, Lane::Background), keyspace, step);
+    let done = kv.host.heavy_work.run(&*kv.host.engine, keyspace, step);
     timeout_at(until, done).await.map_err(|_| {
         let message =
             "the deadline passed while the query waited for others: retry, or use a longer timeout";

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use self::fingerprint::fingerprint;
 use self::write::parse_write;
+use crate::host::priority::Priority;
 use crate::kv::lookup::{DEFAULT, LOCKS};
 use crate::kv::query::{PAGE_BYTES, PAGE_ROWS};
 
@@ -140,6 +141,7 @@ pub(crate) struct Request {
     /// The hash of a log write that arrived with an id.
     pub(crate) fingerprint: Option<u64>,
     pub(crate) deadline: Instant,
+    pub(crate) priority: Priority,
     pub(crate) receipt: v1::ReceiptDetail,
     /// The range and epoch the client routed by.
     pub(crate) routed_by: Option<(RangeId, Epoch)>,
@@ -328,6 +330,7 @@ impl Request {
             id_replaceable: command.id_replaceable && id.is_some(),
             fingerprint,
             deadline: now + timeout,
+            priority: Priority::of(&command),
             receipt,
             routed_by: (command.range_id != 0)
                 .then_some((RangeId(command.range_id), Epoch(command.range_epoch))),

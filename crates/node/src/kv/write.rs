@@ -5,17 +5,16 @@ mod acks;
 pub(super) mod claims;
 mod contexts;
 mod copies;
+mod credit;
 mod first_copy;
 mod follower;
 mod full_disk;
 mod full_keyspace;
 mod hand_over;
-pub(super) mod large;
 mod local;
 pub(super) mod log;
 mod queue;
 mod read_first;
-mod throttle;
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, Reason, Timestamp};
 
-use self::large::EndsTurn;
+use self::credit::Loan;
 use crate::cluster::Cluster;
 use crate::host::clock::with_deadline;
 use crate::kv::request::WriteId;
@@ -42,7 +41,7 @@ pub(super) struct Accepted<'a> {
     /// Set if this node created the id. The id stays reserved until this is dropped.
     _own_id: Option<OwnId<'a>>,
     /// Set for a large log write.
-    _turn: Option<EndsTurn>,
+    _loan: Option<Loan>,
 }
 
 impl Accepted<'_> {
@@ -60,13 +59,12 @@ impl<'a> Serving<'a> {
     ///
     /// | wait | writes | place |
     /// | --- | --- | --- |
-    /// | * compactions | all | [`throttle`] |
-    /// | * other large writes | log | [`large`] |
+    /// | * credit for compactions, and for late folds or other large writes | all | [`credit`] |
     /// | the local writes that it must follow | all | [`folds`](super::folds), [`local`] |
     /// | * the streams that may have an earlier copy | local | [`copies`] |
     /// | a transaction's lock | log | [`queue`] |
     /// | the same key of a full keyspace | all | [`claims`] |
-    /// | * late folds | local | [`Streams::write`](crate::streams::Streams::write) |
+    /// | * a pause above half of the quota of unfolded writes | local | [`Streams::write`](crate::streams::Streams::write) |
     /// | its entry or its sync, and further copies | all | [`log`], [`acks`] |
     pub(super) async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
         let Self { kv, request, .. } = *self;
@@ -79,15 +77,9 @@ impl<'a> Serving<'a> {
         }
         check_clock(&kv.cluster)?;
         self.check_ack_replicas()?;
-        let is_throttled = kv.host.throttle.is_active();
-        if is_throttled {
-            Box::pin(self.throttle(kind, key, op)).await?;
-        }
-        let turn = match self.bytes_of_large_write().filter(|_| kind == OperationKind::Log) {
-            Some(bytes) => Some(Box::pin(self.take_turn(bytes)).await?),
-            None => None,
-        };
-        if is_throttled || turn.is_some() {
+        let mut loan = None;
+        if self.may_need_credit(kind) {
+            loan = Box::pin(self.wait_for_credit(kind, key, op)).await?;
             if self.lacks_free_space(kind) {
                 Box::pin(self.reject_unless_retry(kind)).await?;
             }
@@ -100,7 +92,7 @@ impl<'a> Serving<'a> {
                 (own_id.id, Some(own_id))
             }
         };
-        Ok(Accepted { key, op, context, id, _own_id: own_id, _turn: turn })
+        Ok(Accepted { key, op, context, id, _own_id: own_id, _loan: loan })
     }
 }
 

@@ -1,8 +1,8 @@
 //! Slows this node's local writes in a range to the rate of their folds, while those folds are late.
 //!
 //! ```text
-//!   local write ─▶ gate of the range, if any ─▶ overlay ─▶ fold applied here
-//!                        ▲──────────────── credit ─────────────┘
+//!   local write ─▶ write queue ─▶ overlay ─▶ fold applied here
+//!                       ▲────────── credit ───────────┘
 //! ```
 //!
 //! A strict request may need an unfolded write, and then waits for all earlier ones. So the backlog must stay short.
@@ -12,15 +12,17 @@
 mod gate;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::{Op, Origin};
 use latitude_types::{Key, RangeId, Timestamp};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use self::gate::{BACKLOG_BYTES_MIN, Fold, Gate};
-use super::{Draft, State, Streams, folded_of};
+use super::{State, Streams, folded_of};
+use crate::host::metrics::local_writes::Delay;
+use crate::host::write_queue::{Arrival, Limit, Ticket, WriteQueue};
 
 /// The acceptable lag of a fold, in addition to round trips.
 const LAG_TARGET: Duration = Duration::from_millis(150);
@@ -29,55 +31,73 @@ const ROUND_TRIPS: u32 = 3;
 /// A write counts as this many bytes more than its key and value, because each one reads a row.
 const WRITE_OVERHEAD: usize = 512;
 
-/// The gates of the ranges whose folds are late.
-#[derive(Default)]
+/// The gates of the ranges whose folds are late. Each has its limit in the write queue.
 pub(super) struct FlowControl {
     gates: BTreeMap<RangeId, Gate>,
+    queue: Arc<WriteQueue>,
     /// The longest round trip to a peer, as of the folder's last poll.
     pub(super) round_trip: Duration,
 }
 
 impl FlowControl {
+    pub(super) fn new(queue: Arc<WriteQueue>) -> Self {
+        Self { gates: BTreeMap::new(), queue, round_trip: Duration::ZERO }
+    }
+
     /// Releases the writes that wait in a range.
     pub(super) fn forget(&mut self, range: RangeId) {
-        self.gates.remove(&range);
+        if self.gates.remove(&range).is_some() {
+            self.queue.lift(Limit::Folds(range));
+        }
     }
-}
 
-impl State {
-    /// Takes credit for a write. If there is none, returns the argument for [`Streams::wait_for_credit`].
-    pub(super) fn take_credit(&mut self, draft: &Draft) -> Option<oneshot::Receiver<()>> {
-        let gate = self.flow_control.gates.get_mut(&draft.range)?;
-        let is_retry = self.overlays.get(&draft.range)?.of_id(&draft.id).is_some();
-        if is_retry { None } else { gate.enter(cost(&draft.key, &draft.op), Instant::now()) }
+    /// The time from which all writes of a range pass, unless they already do.
+    fn opens_at(&self, range: RangeId) -> Option<Instant> {
+        Some(self.gates.get(&range)?.opens_at()).filter(|opens_at| Instant::now() < *opens_at)
     }
 }
 
 impl Streams {
-    /// Waits until a write has credit or the folds have stopped, but at most until `latest`.
-    pub(super) async fn wait_for_credit(
+    /// Waits until a write has credit or the folds have stopped, but at most until `latest`. It refuses no write.
+    pub(crate) async fn wait_for_folds(
         &self,
         range: RangeId,
-        mut granted: oneshot::Receiver<()>,
+        write: Arrival,
+        key: &Key,
+        op: &Op,
         latest: Instant,
     ) {
-        let wait_until = || {
-            let opens_at = self.state().flow_control.gates.get(&range)?.opens_at();
-            Some(opens_at.min(latest)).filter(|until| Instant::now() < *until)
-        };
-        while let Some(until) = wait_until() {
-            if timeout_at(until, &mut granted).await.is_ok() {
-                return;
+        let ticket = self.enter_gate(range, write, cost(key, op));
+        let Some(mut ticket) = ticket.filter(Ticket::must_wait) else { return };
+        let (began, opens_at) = (Instant::now(), || self.state().flow_control.opens_at(range));
+        while let Some(opens_at) = opens_at() {
+            if ticket.wait(opens_at.min(latest)).await || latest <= opens_at {
+                break;
             }
         }
+        self.inner.metrics.observe_delay(Delay::Folds, began.elapsed());
+    }
+
+    /// `None` if the write needs no credit.
+    fn enter_gate(&self, range: RangeId, write: Arrival, bytes: usize) -> Option<Ticket> {
+        let mut state = self.state();
+        self.open_gate_at_lock(&mut state, range);
+        state.flow_control.opens_at(range)?;
+        let overlay = state.overlays.get(&range)?;
+        let is_retry = write.id.is_some_and(|id| overlay.of_id(&id).is_some());
+        (!is_retry)
+            .then(|| state.flow_control.queue.enter(Limit::Folds(range), write, bytes as u64))
     }
 
     /// Creates, credits or removes the gate of a range. The overlay must still have the deltas that `origins` has folded.
     pub(super) fn control_flow(&self, state: &mut State, range: RangeId, origins: &[Origin]) {
         let Some(fold) = self.own_fold(state, range, origins) else { return };
-        let (gates, now) = (&mut state.flow_control.gates, Instant::now());
-        let gate = gates.remove(&range).or_else(|| fold.needs_gate().then(|| Gate::new(now)));
-        gates.extend(gate.and_then(|gate| gate.after(fold, now)).map(|gate| (range, gate)));
+        let (flow, limit, now) = (&mut state.flow_control, Limit::Folds(range), Instant::now());
+        if !fold.needs_gate() && flow.queue.waiting(limit) == 0 {
+            return flow.forget(range);
+        }
+        flow.gates.entry(range).or_insert_with(|| Gate::new(now)).on_fold(now);
+        flow.queue.grant(limit, fold.credit());
         self.open_gate_at_lock(state, range);
     }
 
@@ -127,12 +147,10 @@ fn cost(key: &Key, op: &Op) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
-    use super::super::testing::{HERE, delta, lock_on, origins, streams};
+    use super::super::testing::{HERE, delta, keyspace, lock_on, origins, streams};
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -165,17 +183,37 @@ mod tests {
         assert!(streams.state().flow_control.gates.is_empty(), "a backlog alone slows no write");
 
         streams.on_folded(range, &origins(range, &[(HERE, 1)]));
-        let began = Instant::now();
-        let enter = || {
-            let mut state = streams.state();
-            state.flow_control.gates.get_mut(&range).unwrap().enter(1_000, Instant::now())
-        };
-        assert!(enter().is_none(), "the fold has given credit");
-        for (wait_ms, passes_at_ms) in [(100, 100), (10_000, 500)] {
+        let (began, delta) = (Instant::now(), delta(HERE, range, 2));
+        let write = Arrival { keyspace: keyspace(range), id: None, time: Timestamp::ZERO };
+        let op = Op::Put { value: vec![0; 1_000].into() };
+        let passes_at_ms = async |write, wait_ms| {
             let latest = Instant::now() + Duration::from_millis(wait_ms);
-            streams.wait_for_credit(range, enter().unwrap(), latest).await;
-            assert_eq!(began.elapsed(), Duration::from_millis(passes_at_ms));
+            streams.wait_for_folds(range, write, &delta.key, &op, latest).await;
+            began.elapsed().as_millis()
+        };
+        assert_eq!(passes_at_ms(write, 100).await, 0, "the fold has given credit");
+        assert_eq!(passes_at_ms(Arrival { id: Some(delta.id), ..write }, 100).await, 0, "a retry");
+        assert_eq!(passes_at_ms(write, 100).await, 100);
+        assert_eq!(passes_at_ms(write, 10_000).await, 500);
+        assert_eq!(passes_at_ms(write, 10_000).await, 500);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gate_ends_once_folds_have_caught_up_and_no_write_waits() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
+        let (streams, range) = (streams(&engine), RangeId(7));
+        streams.open_range(range, &origins(range, &[(HERE, 0)]), true);
+        for origin_ts in 1..2_000 {
+            streams.state().overlays.open(range).insert(Arc::new(delta(HERE, range, origin_ts)));
         }
-        assert!(enter().is_none());
+        let is_limited_after = |folded| {
+            streams.on_folded(range, &origins(range, &[(HERE, folded)]));
+            streams.state().flow_control.queue.has_backlog()
+        };
+        assert!(is_limited_after(1));
+        let write = Arrival { keyspace: keyspace(range), id: None, time: Timestamp::ZERO };
+        let _second_waits = [(); 2].map(|()| streams.enter_gate(range, write, 1_000));
+        assert!(is_limited_after(1_990));
+        assert!(!is_limited_after(1_991));
     }
 }

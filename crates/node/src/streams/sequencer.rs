@@ -78,20 +78,11 @@ impl Streams {
         draft: Draft,
         queues_until: Instant,
     ) -> Result<Accepted, Error> {
-        let (granted, pause) = {
-            let mut state = self.state();
-            self.open_gate_at_lock(&mut state, draft.range);
-            (state.take_credit(&draft), self.throttle_delay(&state, draft.range))
-        };
-        if let Some(granted) = granted {
+        let pause = self.throttle_delay(&self.state(), draft.range);
+        if let Some(pause) = pause {
             let (_waiting, began) = (Stage::Queue.begin(), Instant::now());
-            // Boxed, so that the future of a write that does not wait stays small.
-            Box::pin(self.wait_for_credit(draft.range, granted, queues_until)).await;
-            self.inner.metrics.observe_delay(Delay::Folds, began.elapsed());
-        } else if let Some(pause) = pause {
-            let _waiting = Stage::Queue.begin();
-            tokio::time::sleep(pause).await;
-            self.inner.metrics.observe_delay(Delay::Quota, pause);
+            tokio::time::sleep_until(queues_until.min(began + pause)).await;
+            self.inner.metrics.observe_delay(Delay::Quota, began.elapsed());
         }
         loop {
             match self.attempt(&draft)? {

@@ -16,6 +16,7 @@ use latitude_types::{
 use super::Streams;
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
+use crate::host::write_queue::WriteQueue;
 
 /// The node under test.
 pub(super) const HERE: NodeId = NodeId(1);
@@ -34,8 +35,8 @@ pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> St
     let hybrid = HybridClock::start(physical, NOW, MAX_CLOCK_OFFSET_DEFAULT);
     let clock = Clock::new(hybrid, Arc::clone(engine), committer.clone());
     let limits = Limits { unfolded_bytes_max: 1 << 20, ..Limits::default() };
-    let opened =
-        Streams::open(HERE, clock, Arc::clone(engine), committer, &limits, Default::default());
+    let (engine, queue) = (Arc::clone(engine), WriteQueue::new(0));
+    let opened = Streams::open(HERE, clock, engine, committer, &limits, Default::default(), queue);
     opened.expect("the store is readable").0
 }
 

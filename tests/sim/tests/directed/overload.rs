@@ -299,11 +299,14 @@ fn busy_ranges_divide_the_budget_and_one_range_alone_has_all_of_it() {
 }
 
 #[test]
-fn a_range_with_distant_voters_has_no_budget() {
-    play(with_small_budget(regions(12)), split_at(&[]), async |script| {
+fn a_range_with_distant_voters_gets_further_budgets_for_its_round_trip() {
+    let far = Duration::from_millis(20);
+    let layout = Layout { far: (far, far), ..regions(12) };
+    play(with_small_budget(layout), split_at(&[]), async |script| {
         let [leader, ..] = script.nodes_of("a").await?;
+        // One budget has room for fewer than 128 puts, and the round trip earns two more.
         let sizes = burst(script, leader, &KEYS[..1]).await?;
-        ensure!(sizes.last() > Some(&128), "{sizes:?}");
+        ensure!((256..384).contains(sizes.last().unwrap()), "{sizes:?}");
         Ok(())
     });
 }
@@ -323,10 +326,10 @@ async fn large_burst(script: &Script, len: usize, timeout_ms: u32) -> Result<[us
 }
 
 #[test]
-fn large_writes_take_turns_that_end_with_the_write_or_after_half_a_second() {
+fn large_writes_return_their_credit_when_they_end_or_after_half_a_second() {
     play(with_small_budget(layout(14, 1)), split_at(&KEYS[1..]), async |script| {
-        // Three of the first size fit into the node's turns. One of the second size exceeds all of them.
-        let (large, huge) = (120 << 10, 400 << 10);
+        // Three of the first size use up the node's credit. One of the second size exceeds it.
+        let (large, huge) = (128 << 10, 400 << 10);
         for (len, timeout_ms) in [(large, 1_200), (huge, 3_000)] {
             let counts = large_burst(script, len, timeout_ms).await?;
             ensure!(counts == [16, 0], "{len} bytes: {counts:?}");
@@ -342,13 +345,34 @@ fn large_writes_take_turns_that_end_with_the_write_or_after_half_a_second() {
 }
 
 #[test]
+fn large_writes_also_wait_for_credit_across_regions() {
+    let far = Duration::from_millis(20);
+    let layout = Layout { far: (far, far), ..regions(16) };
+    play(with_small_budget(layout), split_at(&KEYS[1..]), async |script| {
+        script.host.client.admin().pause_rebalancer(true).await?;
+        for key in KEYS {
+            script.lead(key, 1).await?;
+        }
+        for node in 1..=3 {
+            script.on(move |cluster| cluster.slow_disk(node, 100_000 * SECOND)).await;
+        }
+        // The round trip triples the credit, so three of these use it up.
+        let counts = large_burst(script, 384 << 10, 500).await?;
+        ensure!(counts == [0, 13], "{counts:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_wait_for_compactions_shortens_the_wait_for_other_large_writes() {
-    play(with_small_budget(layout(15, 1)), split_at(&KEYS[1..]), async |script| {
+    let mut layout = layout(15, 1);
+    layout.limits.entry_budget_bytes = 64 << 10;
+    play(layout, split_at(&KEYS[1..]), async |script| {
         // The throttle settles at 512 KiB/s, so it passes a write every 0.4 s.
         script.on(|cluster| cluster.set_level0_files(1, 48)).await;
         sleep(14 * SECOND).await;
         script.on(|cluster| cluster.slow_disk(1, 100_000 * SECOND)).await;
-        // Each write takes the node's room for 0.5 s. Seven begin within three quarters of the timeout.
+        // Each write takes the node's credit for 0.5 s. Seven begin within three quarters of the timeout.
         let counts = large_burst(script, 200 << 10, 4_400).await?;
         ensure!(counts == [0, 9], "{counts:?}");
         Ok(())

@@ -1,7 +1,7 @@
 //! Admits or sheds each command before it is parsed. [`rule`] decides, and this module supplies its inputs.
 //!
 //! Raft, the meta range and the admin API do not pass through here, so they are never shed.
-//! An admitted write may still wait for compactions, in the [throttle](crate::host::throttle).
+//! An admitted write may still wait for credit, in the [write queue](crate::host::write_queue).
 
 mod rule;
 
@@ -20,6 +20,7 @@ use self::rule::{Arrival, DELAY_DRAINED, End, QueueId, Refusal, Rule, Ticket};
 use crate::auth::access::Principal;
 use crate::cluster::Cluster;
 use crate::host::metrics::shedding::Cause;
+use crate::host::priority::Priority;
 use crate::kv::request::{keyspace_of, timeout_of};
 
 /// The round trips that a request may need on an idle cluster: to be forwarded, to wake its range, to fold and to
@@ -84,7 +85,7 @@ impl Admission {
             connection: command.tag as u32,
             user: (command.tag >> 32) as u32,
             queue: QueueId { range: self.range(command), wire_level: command.level, class },
-            keeps_or_frees_lock: keeps_or_frees_lock(command),
+            priority: Priority::of(command),
             timeout: self.timeout(command),
         };
         let admitted = self.rule.lock().admit(arrival, now - self.cluster.host.started);
@@ -149,9 +150,4 @@ impl Drop for Permit<'_> {
         let delay = self.admission.queueing_delay(took);
         self.admission.rule.lock().finish(&self.ticket, self.end, delay, now);
     }
-}
-
-/// Whether a command renews or releases a lock. Other load must not delay these, or locks would expire.
-pub(crate) fn keeps_or_frees_lock(command: &v1::Command) -> bool {
-    matches!(command.operation, Some(Operation::RenewLock(_) | Operation::Unlock(_)))
 }

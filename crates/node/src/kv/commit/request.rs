@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::message::{Call, Room};
 use super::part::Part;
+use crate::host::priority::Priority;
 use crate::kv::deadlines::give_up_at;
 use crate::kv::demand::{covers, is_conditional, keys_of};
 use crate::kv::request::{
@@ -281,6 +282,7 @@ impl Request {
             region: header.region.clone(),
             session: call.token.as_deref().map(Token::decode).transpose()?,
             session_is_implicit: false,
+            priority: Priority::Normal,
             checks_reads: call.checks_reads,
             contended_call: None,
             poll: None,

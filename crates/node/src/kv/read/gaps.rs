@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use latitude_consensus::Turn;
 use latitude_range::{Decoder, Reader};
 use latitude_storage::Tier;
 use latitude_types::{Error, Timestamp};
@@ -17,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::unmet::{RESULT, Unmet, Waiter};
 use super::view::{Gaps, Target, Unchecked, View};
-use crate::host::turns::Turn;
 use crate::kv::Kv;
 use crate::kv::serve::internal;
 use crate::replica::handle::Replica;
@@ -88,7 +88,7 @@ impl Gaps {
 /// A pinned snapshot is read in one pass, so any collection counts as large.
 async fn turn_to_read(&Target { kv, handle, .. }: &Target<'_>) -> Option<Turn> {
     match handle.record.value_type.has_elements() {
-        true => Some(kv.large_reads.take(handle.record.keyspace).await),
+        true => Some(kv.host.heavy_work.take(handle.record.keyspace).await),
         false => None,
     }
 }

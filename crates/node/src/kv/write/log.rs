@@ -208,7 +208,8 @@ impl Serving<'_> {
         let current = self.handle.group.leadership();
         let leadership =
             current.token.ok_or_else(|| not_leader(self.handle.id(), current.leader))?;
-        Ok(Attempt { id, fingerprint: self.request.fingerprint, leadership })
+        let (fingerprint, priority) = (self.request.fingerprint, self.request.priority);
+        Ok(Attempt { id, fingerprint, priority, leadership })
     }
 
     /// The extensions of the write, with its fingerprint. The meta range needs

@@ -168,7 +168,9 @@ impl Proposal {
     /// The room that it takes in the budget. Folds have limits of their own.
     fn cost(&self) -> usize {
         match self {
-            Self::Operation { operation, .. } => budget::cost(operation),
+            Self::Operation { operation, pending, .. } => {
+                budget::cost(operation, pending.priority())
+            }
             Self::Fold { .. } | Self::Entry { .. } => 0,
         }
     }

@@ -16,13 +16,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::{Op, Operation};
+use latitude_range::Operation;
 use latitude_types::RangeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::host::priority::Priority;
+
 /// An operation costs its size and this many bytes, which stand for the work that any operation needs.
 const OPERATION_COST: usize = 1 << 10;
+/// About how long a node needs to process one budget.
+const BUDGET_TAKES: Duration = Duration::from_millis(20);
 /// Every entry has this much room. An entry that needs no more is *small*, and the budget ignores it.
 pub(super) const ROOM_MIN: usize = 9 << 10;
 
@@ -47,9 +51,19 @@ pub(super) struct Charge {
     number: u64,
 }
 
-/// The room that an operation takes in its entry. One on a lock takes none, or many locks would expire in their queue.
-pub(super) fn cost(operation: &Operation) -> usize {
-    if matches!(operation.op, Op::Lock(_)) { 0 } else { operation.size() + OPERATION_COST }
+/// The room that an operation takes in its entry.
+pub(super) fn cost(operation: &Operation, priority: Priority) -> usize {
+    if priority == Priority::Normal { operation.size() + OPERATION_COST } else { 0 }
+}
+
+/// The multiple of the budget for a range, given the round trips from its leader to all voters.
+///
+/// An entry spends the round trip to a quorum on its way, and is in no queue then. One budget would leave the node idle
+/// for that time, so the range gets the bytes that the node can process meanwhile.
+pub(super) fn multiple(mut round_trips: Vec<Duration>) -> usize {
+    round_trips.sort_unstable();
+    let to_quorum = round_trips.get(round_trips.len() / 2).copied().unwrap_or_default();
+    1 + to_quorum.div_duration_f64(BUDGET_TAKES) as usize
 }
 
 impl EntryBudget {
@@ -60,13 +74,13 @@ impl EntryBudget {
     /// The room for the operations of a range's next entry: an equal share beside the other ranges' large entries.
     ///
     /// Entries in flight cannot shrink. So ranges that become busy at once exceed the budget for one round of entries.
-    pub(super) fn room(&self, range: RangeId, now: Instant) -> usize {
-        let entries = self.entries.lock();
+    pub(super) fn room(&self, range: RangeId, budgets: usize, now: Instant) -> usize {
+        let (bytes, entries) = (self.bytes * budgets, self.entries.lock());
         let newest_first = entries.in_flight.values().rev();
         let recent = newest_first.take_while(|(_, proposed)| now < *proposed + self.age_max);
         // Further entries would not change the result.
-        let others = recent.filter(|(of, _)| *of != range).take(self.bytes / ROOM_MIN).count();
-        (self.bytes / (1 + others)).max(ROOM_MIN)
+        let others = recent.filter(|(of, _)| *of != range).take(bytes / ROOM_MIN).count();
+        (bytes / (1 + others)).max(ROOM_MIN)
     }
 
     /// Records the proposal of a large entry.
@@ -100,7 +114,7 @@ mod tests {
         for ranges in [2, 8, 64, 500] {
             let (budget, now) = (Arc::new(EntryBudget::new(BYTES, AGE_MAX)), Instant::now());
             let propose = |range| {
-                let room = budget.room(range, now);
+                let room = budget.room(range, 1, now);
                 (range, room, (room > ROOM_MIN).then(|| budget.charge(range, now)))
             };
             let entries = 2 * ranges;
@@ -123,17 +137,27 @@ mod tests {
     }
 
     #[test]
+    fn a_range_gets_further_budgets_only_for_the_round_trip_to_its_quorum() {
+        let of =
+            |millis: &[u64]| multiple(millis.iter().map(|ms| Duration::from_millis(*ms)).collect());
+        assert_eq!(
+            [of(&[0]), of(&[0, 1, 220]), of(&[220, 0, 80]), of(&[0, 0, 80, 80, 220])],
+            [1, 1, 5, 5]
+        );
+    }
+
+    #[test]
     fn only_the_recent_entries_of_other_ranges_take_room() {
         let (budget, began) = (Arc::new(EntryBudget::new(BYTES, AGE_MAX)), Instant::now());
         let (healthy, later) = (RangeId(99), began + AGE_MAX);
         let _without_quorum: Vec<_> =
             (0..40).map(|entry| budget.charge(RangeId(entry / 2), began)).collect();
-        assert_eq!(budget.room(healthy, began), BYTES / 41);
+        assert_eq!(budget.room(healthy, 1, began), BYTES / 41);
         let _own = budget.charge(healthy, later);
-        assert_eq!(budget.room(healthy, later), BYTES);
+        assert_eq!(budget.room(healthy, 1, later), BYTES);
         let slow = [(); 2].map(|()| budget.charge(RangeId(98), later));
-        assert_eq!(budget.room(healthy, later), BYTES / 3);
+        assert_eq!(budget.room(healthy, 1, later), BYTES / 3);
         drop(slow);
-        assert_eq!(budget.room(healthy, later), BYTES);
+        assert_eq!(budget.room(healthy, 1, later), BYTES);
     }
 }

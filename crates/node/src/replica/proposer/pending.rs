@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Written;
+use crate::host::priority::Priority;
 
 /// Attempts share a result only if they agree in all of these.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +22,7 @@ pub(crate) struct Attempt {
     pub(crate) id: OperationId,
     /// Another write that reuses the id must reach the range, which rejects it.
     pub(crate) fingerprint: Option<u64>,
+    pub(crate) priority: Priority,
     /// The leadership when the attempt arrived. An entry of an earlier one may have been overwritten.
     pub(crate) leadership: LeaderToken,
 }
@@ -71,6 +73,10 @@ impl PendingWrites {
 }
 
 impl PendingWrite {
+    pub(super) fn priority(&self) -> Priority {
+        self.attempt.map_or(Priority::Normal, |attempt| attempt.priority)
+    }
+
     /// Ends a queued write whose requests have all gone or expired. If this returns `true`, do not propose the write.
     pub(super) fn end_if_abandoned(&mut self, now: Instant) -> bool {
         // One lock covers the check and the removal, so that no retry joins between them.

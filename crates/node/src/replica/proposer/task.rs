@@ -22,13 +22,14 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
 use latitude_range::Body;
+use latitude_types::RangeId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::batch::{Batch, Proposal, gather};
 use super::budget::ROOM_MIN;
 use super::stamper::Stamper;
-use super::{BarrierRequest, EntryBudget, Settled, has_budget};
+use super::{BarrierRequest, EntryBudget, Settled, budgets_of};
 use crate::cluster::peers::Peers;
 use crate::host::Host;
 use crate::host::distances::SAME_SITE;
@@ -169,9 +170,9 @@ impl Task {
     /// Adds the queued proposals that fit into the range's share of the budget.
     fn gather(&mut self, first: Proposal) -> Option<Batch> {
         let group = &self.stamper.group;
-        let room = || match has_budget(group, &self.peers) {
-            true => self.budget.room(group.range(), Instant::now()),
-            false => usize::MAX,
+        let room = || match group.range() {
+            RangeId::META => usize::MAX,
+            range => self.budget.room(range, budgets_of(group, &self.peers), Instant::now()),
         };
         gather(first, &mut self.held, &mut self.waiting, room)
     }
@@ -179,7 +180,7 @@ impl Task {
     /// Stamps an entry, and hands it to Raft.
     async fn propose(&mut self, mut batch: Batch) {
         let range = self.stamper.group.range();
-        let is_charged = batch.cost > ROOM_MIN && has_budget(&self.stamper.group, &self.peers);
+        let is_charged = batch.cost > ROOM_MIN && range != RangeId::META;
         let charge = is_charged.then(|| self.budget.charge(range, Instant::now()));
         self.pace_followers(&batch.body);
         let number = self.stamper.proposed;

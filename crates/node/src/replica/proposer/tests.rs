@@ -9,13 +9,14 @@ use latitude_storage::Engine;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_types::{
     ClientId, Dependencies, Generation, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, OriginTimestamps,
+    OperationKind, OriginTimestamps, RangeId,
 };
 
 use super::batch::{Batch, gather};
 use super::budget::ROOM_MIN;
 use super::task::in_flight_max;
 use super::*;
+use crate::host::priority::Priority;
 use crate::replica::errors::into_error;
 
 fn leadership(term: u64) -> LeaderToken {
@@ -59,8 +60,12 @@ fn operation() -> Operation {
 
 /// Starts an attempt that expires in a second. All attempts belong to the same write.
 fn attempt(proposer: &Proposer, term: u64) -> BoxFuture<'_, Result<Written, Error>> {
-    let attempt =
-        Attempt { id: operation().id, fingerprint: Some(7), leadership: leadership(term) };
+    let attempt = Attempt {
+        id: operation().id,
+        fingerprint: Some(7),
+        priority: Priority::Normal,
+        leadership: leadership(term),
+    };
     let deadline = Instant::now() + Duration::from_secs(1);
     let mut result = proposer.propose(operation(), None, attempt, deadline).boxed();
     assert!((&mut result).now_or_never().is_none());
@@ -81,7 +86,9 @@ async fn the_budget_holds_back_neither_a_first_operation_nor_one_on_a_lock() {
     let mut requests = Vec::new();
     for (sequence, op) in (1..).zip(ops) {
         let id = OperationId { sequence, ..operation().id };
-        let attempt = Attempt { id, fingerprint: None, leadership: leadership(1) };
+        let priority =
+            if matches!(op, Op::Lock(_)) { Priority::HeldLock } else { Priority::Normal };
+        let attempt = Attempt { id, fingerprint: None, priority, leadership: leadership(1) };
         let (answer, request) = oneshot::channel();
         requests.push(request);
         let pending = pending.register(attempt, deadline, answer).unwrap();

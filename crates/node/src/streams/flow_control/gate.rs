@@ -1,13 +1,13 @@
-//! Admits the local writes of one range in order, as folds give credit for them. It reads no clock.
+//! Decides how much credit a fold gives, and how long writes wait for the next one. It reads no clock.
 //!
 //! A fold gives `bytes × lag_target / lag` of credit. So the backlog shrinks while folds are late and grows while they
 //! are early, and settles at the amount that the range folds within `lag_target`.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::Instant;
+
+use crate::host::write_queue::Grant;
 
 /// An origin may always have this many unfolded bytes in a range.
 pub(super) const BACKLOG_BYTES_MIN: usize = 512 << 10;
@@ -32,13 +32,16 @@ impl Fold {
     pub(super) fn needs_gate(self) -> bool {
         self.lag > self.lag_target && self.room == 0
     }
+
+    pub(super) fn credit(self) -> Grant {
+        let gain = self.lag_target.div_duration_f64(self.lag).clamp(GAIN.0, GAIN.1);
+        let at_least = (self.room > 0).then_some(self.room as u64);
+        Grant { at_least, ..Grant::of((self.bytes as f64 * gain) as u64) }
+    }
 }
 
-/// The credit of a range, and the writes that wait for more. Dropping it releases them.
+/// The rhythm of a range's late folds.
 pub(super) struct Gate {
-    /// In bytes. A write may overdraw it, so that a large one cannot starve. Never positive while writes wait.
-    credit: isize,
-    waiting: VecDeque<(usize, oneshot::Sender<()>)>,
     last_fold: Instant,
     /// Twice the longest recent interval between folds, within [`STALL`].
     stalls_after: Duration,
@@ -46,7 +49,7 @@ pub(super) struct Gate {
 
 impl Gate {
     pub(super) fn new(now: Instant) -> Self {
-        Self { credit: 0, waiting: VecDeque::new(), last_fold: now, stalls_after: STALL.0 }
+        Self { last_fold: now, stalls_after: STALL.0 }
     }
 
     /// The time from which all writes pass, unless another fold is applied.
@@ -54,41 +57,9 @@ impl Gate {
         self.last_fold + self.stalls_after
     }
 
-    /// Admits a write, or queues it and returns a receiver that resolves at its turn.
-    pub(super) fn enter(&mut self, bytes: usize, now: Instant) -> Option<oneshot::Receiver<()>> {
-        if now >= self.opens_at() {
-            return None;
-        }
-        if self.credit > 0 {
-            self.credit -= bytes as isize;
-            return None;
-        }
-        let (grant, granted) = oneshot::channel();
-        self.waiting.push_back((bytes, grant));
-        Some(granted)
-    }
-
-    /// Passes the credit of a fold to the waiting writes. Returns `None` if the folds have caught up.
-    pub(super) fn after(mut self, fold: Fold, now: Instant) -> Option<Self> {
-        if self.waiting.is_empty() && !fold.needs_gate() {
-            return None;
-        }
+    pub(super) fn on_fold(&mut self, now: Instant) {
         let interval = now - std::mem::replace(&mut self.last_fold, now);
         self.stalls_after = (interval * 2).max(self.stalls_after * 7 / 8).clamp(STALL.0, STALL.1);
-
-        let gain = fold.lag_target.div_duration_f64(fold.lag).clamp(GAIN.0, GAIN.1);
-        self.credit += (fold.bytes as f64 * gain) as isize;
-        if fold.room > 0 {
-            self.credit = self.credit.max(fold.room as isize);
-        }
-        while self.credit > 0
-            && let Some((bytes, grant)) = self.waiting.pop_front()
-        {
-            if grant.send(()).is_ok() {
-                self.credit -= bytes as isize;
-            }
-        }
-        Some(self)
     }
 }
 
@@ -103,35 +74,18 @@ mod tests {
         Fold { bytes, room: 0, lag: Duration::from_millis(lag_ms), lag_target: TARGET }
     }
 
-    /// How many of 20 waiting writes of 100 bytes the fold admits.
-    fn admitted_by(fold: Fold) -> usize {
-        let now = Instant::now();
-        let mut gate = Gate::new(now);
-        // An abandoned write takes no credit.
-        drop(gate.enter(100, now));
-        let mut writes: Vec<_> = (0..20).map(|_| gate.enter(100, now).unwrap()).collect();
-        let _gate = gate.after(fold, now).unwrap();
-        writes.iter_mut().map_while(|granted| granted.try_recv().ok()).count()
-    }
-
     #[test]
-    fn a_later_fold_admits_fewer_writes_in_their_order() {
-        let admitted = [0, 200, 250, 60_000].map(|lag_ms| admitted_by(fold(1_000, lag_ms)));
-        assert_eq!(admitted, [15, 10, 8, 5]);
+    fn a_later_fold_gives_less_credit() {
+        let credits = [0, 200, 250, 60_000].map(|lag_ms| fold(1_000, lag_ms).credit());
+        assert_eq!(credits, [1_500, 1_000, 800, 500].map(Grant::of));
+        assert_eq!([200, 201].map(|lag_ms| fold(1_000, lag_ms).needs_gate()), [false, true]);
     }
 
     #[test]
     fn a_small_backlog_is_allowed_at_any_lag() {
         let small = Fold { room: 1_200, ..fold(100, 60_000) };
         assert!(!small.needs_gate());
-        assert_eq!(admitted_by(small), 12);
-    }
-
-    #[test]
-    fn a_gate_ends_once_folds_are_on_time_and_no_write_waits() {
-        let now = Instant::now();
-        let gate = Gate::new(now).after(fold(100, 201), now).unwrap();
-        assert!(gate.after(fold(100, 200), now).is_none());
+        assert_eq!(small.credit().at_least, Some(1_200));
     }
 
     #[test]
@@ -139,7 +93,9 @@ mod tests {
         let began = Instant::now();
         let closed_ms = [10, 400, 60_000].map(|interval_ms| {
             let now = began + Duration::from_millis(interval_ms);
-            (Gate::new(began).after(fold(100, 900), now).unwrap().opens_at() - now).as_millis()
+            let mut gate = Gate::new(began);
+            gate.on_fold(now);
+            (gate.opens_at() - now).as_millis()
         });
         assert_eq!(closed_ms, [500, 800, 2_000]);
     }

@@ -22,6 +22,7 @@ use latitude_rpc::OperationClass;
 use latitude_types::RangeId;
 
 use crate::host::metrics::shedding::Cause;
+use crate::host::priority::Priority;
 
 /// The queueing delay that is always acceptable.
 const DELAY_TARGET: Duration = Duration::from_millis(500);
@@ -72,7 +73,7 @@ pub(super) struct Arrival {
     pub(super) connection: u32,
     pub(super) user: u32,
     pub(super) queue: QueueId,
-    pub(super) keeps_or_frees_lock: bool,
+    pub(super) priority: Priority,
     pub(super) timeout: Duration,
 }
 
@@ -189,12 +190,12 @@ impl Rule {
         self.used[ticket.pool as usize] -= 1;
         count_down(&mut self.connections, ticket.arrival.connection);
         count_down(&mut self.users, ticket.arrival.user);
-        let Arrival { queue, keeps_or_frees_lock, .. } = ticket.arrival;
+        let Arrival { queue, priority, .. } = ticket.arrival;
         let (range, began, position) = (queue.range, ticket.began, ticket.position);
         let sample = Sample { range, began, position, end, delay };
         self.queues.leave(queue, sample, now);
         // Renewals pass the requests that wait, so a prompt one says nothing about those.
-        let end = if keeps_or_frees_lock { End::Other } else { end };
+        let end = if priority == Priority::HeldLock { End::Other } else { end };
         let sample = Sample { position: ticket.joint_position, end, ..sample };
         self.joint_queues.leave(queue.joint(), sample, now);
     }
@@ -202,7 +203,7 @@ impl Rule {
     /// By how much the request would wait too long. `None` if it may queue.
     fn excess_delay(&self, arrival: &Arrival, now: Duration) -> Option<Duration> {
         let is_light = count(&self.connections, arrival.connection) < LIGHT_REQUESTS;
-        if is_light || arrival.keeps_or_frees_lock {
+        if is_light || arrival.priority == Priority::HeldLock {
             return None;
         }
         self.excess_in_range(arrival, now).or_else(|| self.excess_in_node(arrival, now))
@@ -233,7 +234,7 @@ impl Rule {
         let has_room = |pool: &Pool| {
             let (slots, own_load) = match pool {
                 Pool::Shared => (self.shared_slots, 0),
-                Pool::Locks if arrival.keeps_or_frees_lock => (LOCK_RESERVE, 0),
+                Pool::Locks if arrival.priority == Priority::HeldLock => (LOCK_RESERVE, 0),
                 Pool::Locks => return false,
                 Pool::Queues => (reserve, self.queues.len_of(arrival.queue)),
                 Pool::Users => (reserve, count(&self.users, arrival.user)),

@@ -1,7 +1,6 @@
 //! Encodes large replies and events as JSON outside the runtime's threads.
 
 use latitude_rpc::pb::v1::{self, reply};
-use latitude_storage::Lane;
 use latitude_types::KeyspaceId;
 use prost::Message;
 
@@ -25,5 +24,5 @@ pub(crate) async fn in_turn<T: Send + 'static>(
     keyspace: KeyspaceId,
     encode: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    Box::pin(host.encodings.run((&*host.engine, Lane::Foreground), keyspace, encode)).await
+    Box::pin(host.heavy_work.run(&*host.engine, keyspace, encode)).await
 }

@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::api::backpressure::{Held, Unsent};
-use crate::api::gateway::keeps_or_frees_lock;
+use crate::host::priority::Priority;
 
 /// The limit on a stream's commands that are running or have an unsent reply. Renewals and releases of locks may
 /// double it.
@@ -56,9 +56,9 @@ impl Waiting {
             let read_ahead_bytes = if is_ahead { command.encoded_len() } else { 0 };
             self.read_ahead_bytes += read_ahead_bytes;
             let entry = Entry { command, arrived, read_ahead_bytes };
-            match keeps_or_frees_lock(&entry.command) {
-                true => self.queue.push_front(entry),
-                false => self.queue.push_back(entry),
+            match Priority::of(&entry.command) {
+                Priority::HeldLock => self.queue.push_front(entry),
+                Priority::Normal | Priority::NewLock => self.queue.push_back(entry),
             }
         }
     }
@@ -87,7 +87,10 @@ impl Waiting {
 }
 
 fn running_max(command: &v1::Command) -> usize {
-    if keeps_or_frees_lock(command) { 2 * STREAM_COMMANDS_MAX } else { STREAM_COMMANDS_MAX }
+    match Priority::of(command) {
+        Priority::HeldLock => 2 * STREAM_COMMANDS_MAX,
+        Priority::Normal | Priority::NewLock => STREAM_COMMANDS_MAX,
+    }
 }
 
 #[cfg(test)]

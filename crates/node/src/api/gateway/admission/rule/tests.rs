@@ -8,7 +8,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn write(user: u32, connection: u32, range: u64) -> Arrival {
     let class = Some(OperationClass::Write);
     let queue = QueueId { range: Some(RangeId(range)), wire_level: 0, class };
-    Arrival { connection, user, queue, keeps_or_frees_lock: false, timeout: 10 * SECOND }
+    Arrival { connection, user, queue, priority: Priority::Normal, timeout: 10 * SECOND }
 }
 
 /// Admits requests until one is refused.
@@ -133,7 +133,7 @@ fn a_standing_queue_spares_light_connections_locks_and_other_ranges() {
     assert_eq!(model.admitted(write(1, 1, 1)), 0);
     assert_eq!(model.admitted(write(1, 2, 1)), LIGHT_REQUESTS);
     assert_eq!(model.admitted(write(1, 1, 2)), 100);
-    assert_eq!(model.admitted(Arrival { keeps_or_frees_lock: true, ..write(1, 1, 1) }), 100);
+    assert_eq!(model.admitted(Arrival { priority: Priority::HeldLock, ..write(1, 1, 1) }), 100);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_queue_across_many_ranges_spares_light_connections_locks_and_other_kinds_of_
     let busy = write(1, 1, 2_000);
     assert_eq!(model.admitted(busy), 0);
     assert_eq!(model.admitted(write(1, 2, 1)), LIGHT_REQUESTS);
-    assert_eq!(model.admitted(Arrival { keeps_or_frees_lock: true, ..busy }), 100);
+    assert_eq!(model.admitted(Arrival { priority: Priority::HeldLock, ..busy }), 100);
     let gets = QueueId { class: Some(OperationClass::Get), ..busy.queue };
     assert_eq!(model.admitted(Arrival { queue: gets, ..busy }), 100);
 }
@@ -162,7 +162,7 @@ fn a_queue_across_many_ranges_spares_light_connections_locks_and_other_kinds_of_
 fn a_prompt_reply_shows_that_the_node_is_not_the_bottleneck_unless_it_is_a_renewal() {
     let mut model = Model::overloaded_in_many_ranges(10 * SECOND);
     let light = write(1, 2, 2_000);
-    model.serve_at_once(Arrival { keeps_or_frees_lock: true, ..light });
+    model.serve_at_once(Arrival { priority: Priority::HeldLock, ..light });
     assert_eq!(model.admitted(write(1, 1, 2_000)), 0);
     model.serve_at_once(light);
     assert_eq!(model.admitted(write(1, 1, 2_000)), 100);
@@ -269,7 +269,7 @@ fn countless_connections_leave_room_for_other_users_ranges_and_locks() {
     let mut tickets: Vec<_> =
         (0..10_000).flat_map(|connection| fill(&mut rule, write(1, connection, 1))).collect();
     assert_eq!(tickets.len(), 4096 + 512);
-    let renewal = Arrival { keeps_or_frees_lock: true, ..write(1, 0, 1) };
+    let renewal = Arrival { priority: Priority::HeldLock, ..write(1, 0, 1) };
     for (arrival, room) in [(write(2, 0, 1), 256), (write(1, 0, 2), 256), (renewal, 1024)] {
         let admitted = fill(&mut rule, arrival);
         assert_eq!(admitted.len(), room);
