@@ -1,6 +1,7 @@
 package latitude
 
 import (
+	"context"
 	"runtime"
 	"strings"
 	"sync"
@@ -29,12 +30,17 @@ func (tx *Tx) enter() (leave func()) {
 
 // announceWrites keeps the enclosing functions from running again. It fails if the writes would
 // make one of them conflict.
-func (tx *Tx) announceWrites() error {
+func (tx *Tx) announceWrites(ctx context.Context) error {
 	for outer := tx.outer; outer != nil; outer = outer.outer {
 		for target := range tx.written {
 			if outer.hasCommit() && outer.hasRead(target) && outer.client.nodes.sharesCluster(tx.client.nodes) {
 				return invalid("a nested transaction writes %v, which the outer one has read: pass tx on instead", target)
 			}
+		}
+	}
+	for outer := tx.outer; outer != nil && !tx.options.isRepeatable; outer = outer.outer {
+		if err := outer.requireCurrent(ctx); err != nil {
+			return err
 		}
 	}
 	for outer := tx.outer; outer != nil; outer = outer.outer {
@@ -46,6 +52,22 @@ func (tx *Tx) announceWrites() error {
 		}
 	}
 	return nil
+}
+
+// requireCurrent fails if the run has read a stale value. After the writes of a nested transaction,
+// it could not run again.
+func (tx *Tx) requireCurrent(ctx context.Context) error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if !tx.mayBeStale.Load() {
+		return nil
+	}
+	changed, err := tx.validate(ctx, tx.client)
+	if changed != "" {
+		return newError("CONFLICT", "a key that the outer transaction has read has changed, so it must run again")
+	}
+	tx.mayBeStale.Store(err != nil)
+	return err
 }
 
 func (tx *Tx) checkRepeatable(changed string) error {

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -31,6 +32,13 @@ const (
 	readAfterWrite = "the transaction reads %v after writing it, which only registers allow"
 )
 
+// refusedWrites are the refusals of a commit that depend on its writes, and so on the values that
+// the function has read.
+var refusedWrites = []Reason{
+	"ARGUMENT_INVALID", "BATCH_TOO_LARGE", "KEY_EMPTY", "KEY_TOO_LONG", "KEYSPACE_UNKNOWN",
+	"OVERFLOW", "PERMISSION_DENIED", "TYPE_MISMATCH", "VALUE_TOO_LARGE",
+}
+
 // A Tx is one run of the function of [Client.Transaction]. It is safe for concurrent use. The
 // transaction fails if its function returns while a read is in flight. Once the commit is sent, a
 // read fails, and a write only logs a warning.
@@ -49,6 +57,8 @@ type Tx struct {
 	// Only the goroutine of the function uses these two.
 	outer           *Tx
 	hasNestedWrites bool
+	// Its reads of keys need no round, as in a transaction's first run. A commit must check them.
+	mayBeStale atomic.Bool
 
 	mu         sync.Mutex
 	reads      map[address]*pb.GetResult
@@ -74,9 +84,9 @@ func (a address) String() string { return fmt.Sprintf("%q in keyspace %q", a.key
 // Transaction runs a function as one strictly serializable transaction. If the function fails, it
 // writes nothing and returns that error. It takes the options of [Client.Commit].
 //
-// The function runs again if another client changes a key that it has read. So it must have no
-// other effects, and must not panic if two reads disagree. It never runs again after an unknown
-// outcome.
+// The function runs again if another client changes a key that it has read. Its first run may also
+// read stale values. So it must have no other effects, and must not panic if a value is old or two
+// reads disagree. It never runs again after an unknown outcome.
 //
 // A transaction inside the function commits separately, and cannot write a key that the function
 // has read. After its writes, a conflict is an error instead of another run, unless it is
@@ -100,6 +110,7 @@ func (c *Client) runTransaction(ctx context.Context, trace *functionTrace, funct
 	deadline := deadlineOf(ctx, o.timeout)
 	for pause := rerunPauseFirst; ; pause = min(2*pause, rerunPauseMax) {
 		tx := c.newTx(o, next)
+		tx.mayBeStale.Store(c.contendedCall == 0)
 		trace.startRun(ctx, tx)
 		failure := tx.run(function)
 		// A goroutine that the function has only started can show itself before the commit.
@@ -300,6 +311,7 @@ func (tx *Tx) send(ctx context.Context, name string, read *pb.Command) (*pb.Repl
 		return tx.client.execute(tx.inRun(ctx), &pb.Command{
 			Keyspace: name, Region: tx.client.nodes.target.region, Level: o.level, Receipt: o.receipt,
 			Traceparent: o.traceparent, Moment: opaque, Operation: read.Operation,
+			MayBeStale: read.GetGetMany() != nil && tx.mayBeStale.Load(),
 		}, deadline)
 	})
 }
@@ -358,10 +370,15 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		client.contendedCall = 0
 	}
 	if failure == nil && len(tx.writes) > 0 {
-		if err := tx.announceWrites(); err != nil {
+		if err := tx.announceWrites(ctx); err != nil {
 			return "", err
 		}
 		result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
+		if failed, ok := errors.AsType[*Error](err); ok && failed.Outcome == NotApplied && slices.Contains(refusedWrites, failed.Reason) {
+			// If the check fails too, the first refusal explains more.
+			changed, _ := tx.validate(ctx, &client)
+			return changed, err
+		}
 		if err != nil {
 			return "", err
 		}
@@ -372,10 +389,19 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		failure = newError(ErrOutOfBounds, "the add would take %v out of bounds: nothing was written", counter)
 	}
 	// Exact replies show one position of one log, so they need no check.
-	if _, isLost := tx.moment.state(); len(tx.conditions) == 0 || len(tx.writes) == 0 && !isLost {
+	if _, isLost := tx.moment.state(); len(tx.writes) == 0 && !isLost {
 		return "", failure
 	}
-	// A result or a failure counts only if the reads that led to it agree.
+	// A result or a failure counts only if the reads that led to it are current.
+	changed, err = tx.validate(ctx, &client)
+	return changed, cmp.Or(err, failure)
+}
+
+// validate names a key or a span that has changed since it was read. The caller holds tx.mu.
+func (tx *Tx) validate(ctx context.Context, client *Client) (changed string, err error) {
+	if len(tx.conditions) == 0 {
+		return "", nil
+	}
 	result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
 	if err != nil {
 		if failed, ok := errors.AsType[*Error](err); ok {
@@ -383,7 +409,7 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		}
 		return "", err
 	}
-	return tx.changedRead(result), failure
+	return tx.changedRead(result), nil
 }
 
 // changedRead names the key or the span of the failed condition, if there is one.

@@ -51,6 +51,7 @@ pub(super) enum Cost {
     NewProcess,
     CommitWithin,
     CommitAcross,
+    Transfer,
     StrictScan,
     IdleScan,
     StrictBytes,
@@ -68,6 +69,7 @@ impl Cost {
             Self::NewProcess => "strict put by a new process",
             Self::CommitWithin => "commit within a range",
             Self::CommitAcross => "commit across two ranges",
+            Self::Transfer => "whole transfer across two ranges",
             Self::StrictScan => "strict scan of 12 ranges",
             Self::IdleScan => "sequential scan of 64 idle ranges",
             Self::StrictBytes => "strict put of 1 kB of JSON",
@@ -87,7 +89,9 @@ pub(super) fn compare(latitude: &Costs, etcd: &Costs) -> Figures {
             Cost::StrictBytes | Cost::CausalBytes => {
                 ("bytes", None, 2.0 * DOCUMENT_LEN as f64, 0.0)
             }
-            Cost::CommitAcross => ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS),
+            Cost::CommitAcross | Cost::Transfer => {
+                ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS)
+            }
             _ => ("ms", Some(nearest), nearest, TOLERANCE_MS),
         };
         json!({

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use latitude_client::wire::{CreateKeyspaceRequest, RegionReplicas};
-use latitude_client::{Client, Commit, Keyspace, Level, Scan, Transaction};
+use latitude_client::{Client, Commit, Keyspace, Level, Scan, Transaction, Tx};
 use latitude_testbed::{AP, Binary, Cluster, EU, Process, US};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -107,7 +107,21 @@ async fn commits(client: &Client) -> Result<Vec<(Cost, f64)>> {
         let mean = mean_ms(RANGES / 2, async |pair| Ok(commit(&keyspace, pair).await?)).await?;
         figures.push((cost, mean));
     }
+    let keyspace = client.keyspace(SPREAD);
+    let mean = mean_ms(RANGES / 2, async |pair| Ok(transfer(&keyspace, pair).await?)).await?;
+    figures.push((Cost::Transfer, mean));
     Ok(figures)
+}
+
+/// Reads two adjacent rows, and writes them if they are unchanged.
+async fn transfer(keyspace: &Keyspace, pair: usize) -> latitude_client::Result<()> {
+    let keys = &[key(2 * pair), key(2 * pair + 1)];
+    let function = |tx: Tx| async move {
+        tx.get_many(keyspace, keys).await?;
+        keys.iter().for_each(|key| tx.put(keyspace, key, "value"));
+        Ok(())
+    };
+    Box::pin(keyspace.transaction(function)).await
 }
 
 /// Writes two adjacent rows.

@@ -291,6 +291,9 @@ type Command struct {
 	// For the strict reads and the write of a call that runs again after a conflict: a random number other than 0, the
 	// same in all its runs. A read then postpones the background folds of its ranges until the write, for at most 1 s.
 	ContendedCall uint64 `protobuf:"fixed64,71,opt,name=contended_call,json=contendedCall,proto3" json:"contended_call,omitempty"`
+	// For a strict GetMany without a moment: a Commit with `checks_reads` will check every result before the client relies
+	// on it. The node may then reply from its own replicas without a round, so the results can be stale and disagree.
+	MayBeStale bool `protobuf:"varint,72,opt,name=may_be_stale,json=mayBeStale,proto3" json:"may_be_stale,omitempty"`
 	// The caller's W3C trace context, for the slow log. An invalid one is ignored. In Execute and Batch, the default is
 	// the call's `traceparent` header.
 	Traceparent string `protobuf:"bytes,60,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
@@ -521,6 +524,13 @@ func (x *Command) GetContendedCall() uint64 {
 		return x.ContendedCall
 	}
 	return 0
+}
+
+func (x *Command) GetMayBeStale() bool {
+	if x != nil {
+		return x.MayBeStale
+	}
+	return false
 }
 
 func (x *Command) GetTraceparent() string {
@@ -6461,7 +6471,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xc2\x11\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xe4\x11\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6492,6 +6502,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05relay\x18- \x01(\bR\x05relay\x12!\n" +
 	"\fchecks_reads\x18F \x01(\bR\vchecksReads\x12%\n" +
 	"\x0econtended_call\x18G \x01(\x06R\rcontendedCall\x12 \n" +
+	"\fmay_be_stale\x18H \x01(\bR\n" +
+	"mayBeStale\x12 \n" +
 	"\vtraceparent\x18< \x01(\tR\vtraceparent\x12\x1b\n" +
 	"\x06moment\x18= \x01(\fH\x03R\x06moment\x88\x01\x01\x12#\n" +
 	"\rreport_stages\x18> \x01(\bR\freportStages\x12%\n" +

@@ -3,6 +3,9 @@
 A transaction's function takes no locks. Each key and each span that it reads becomes a condition of the commit, and its
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
 
+The first run reads keys without a round, so their values may be stale. Nothing leaves that run until a commit has
+checked them: no result, no error, and no write of a nested transaction that could not be repeated.
+
 After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of one
 log, so that run needs no commit. It abandons the moment when it reads a key that its session has written meanwhile.
 The function of `read` always runs at one moment, and never commits.
@@ -46,6 +49,18 @@ _ITEMS_MAX = 1024
 # The most keys of one GetMany.
 _READ_KEYS_MAX = 128
 _USED_LATE = "the transaction is used after its function has returned: wait for each read, task and thread"
+# The refusals of a commit that depend on its writes, and so on the values that the function has read.
+_REFUSED_WRITES = (
+    "ARGUMENT_INVALID",
+    "BATCH_TOO_LARGE",
+    "KEY_EMPTY",
+    "KEY_TOO_LONG",
+    "KEYSPACE_UNKNOWN",
+    "OVERFLOW",
+    "PERMISSION_DENIED",
+    "TYPE_MISMATCH",
+    "VALUE_TOO_LARGE",
+)
 
 
 class Keyspace(Protocol):
@@ -140,6 +155,8 @@ class Buffer:
     def __init__(self, sender: Sender, moment: Moment | None) -> None:
         self.sender, self._moment = sender, moment
         self._has_commit = not (moment and moment.is_required)
+        # Whether its reads of keys need no round. Only the first run of a transaction names no call.
+        self._may_be_stale = not (moment or sender.contended_call)
         self.is_open = True
         self.has_nested_writes = False
         # Whether a read has returned the result of an earlier one.
@@ -170,7 +187,8 @@ class Buffer:
             self._has_reused_read |= any((name, key) in self._reads for key in keys)
             for together in _chunks([key for key in keys if (name, key) not in self._reads], _ITEMS_MAX):
                 chunks = _chunks(together, _READ_KEYS_MAX)
-                reads = [pb.Command(keyspace=name, get_many=pb.GetMany(keys=chunk)) for chunk in chunks]
+                command = functools.partial(pb.Command, keyspace=name, may_be_stale=self._may_be_stale)
+                reads = [command(get_many=pb.GetMany(keys=chunk)) for chunk in chunks]
                 for chunk, reply in zip(chunks, await self._send(reads), strict=True):
                     for key, result in zip(chunk, reply.get_many.results, strict=True):
                         # A concurrent read may have come first.
@@ -242,10 +260,18 @@ class Buffer:
         await self.check_finished()
         if self.only_reads:
             return await self.validate()
-        self._announce_writes(is_repeatable=is_repeatable)
+        await self._announce_writes(is_repeatable=is_repeatable)
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions(), writes=writes)
-        result = await self._send_commit(commit)
+        try:
+            result = await self._send_commit(commit)
+        except LatitudeError as error:
+            if error.reason in _REFUSED_WRITES and not isinstance(error, UnknownOutcomeError):
+                # If the check fails too, the first refusal explains more.
+                with contextlib.suppress(LatitudeError):
+                    if changed := await self.validate():
+                        return changed
+            raise
         if result.failed_bound is None:
             return _changed(commit, result)
         # With current values, the function might not have made the add.
@@ -270,13 +296,15 @@ class Buffer:
         call = 0 if self._has_reused_read else self.sender.contended_call
         return await replace(self.sender, checks_reads=True, contended_call=call).commit(commit)
 
-    def _announce_writes(self, *, is_repeatable: bool) -> None:
+    async def _announce_writes(self, *, is_repeatable: bool) -> None:
         """Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict."""
         for outer in _enclosing():
             shared = list(filter(outer._has_read, self._writes)) if outer._has_commit else []
             if shared and outer.sender.context.nodes.cluster_id == self.sender.context.nodes.cluster_id:
                 key = _shown(min(shared))
                 raise invalid(f"a nested transaction writes {key}, which the outer one has read: pass `tx` on instead")
+        for outer in () if is_repeatable else _enclosing():
+            await outer._require_current()
         for outer in _enclosing():
             # The later reads of a transaction must see these writes.
             if outer._moment:
@@ -284,6 +312,13 @@ class Buffer:
             if not is_repeatable:
                 warn("a nested transaction commits separately from the outer one: pass `tx` on instead")
                 outer.has_nested_writes = True
+
+    async def _require_current(self) -> None:
+        """Fails if the run has read a stale value. After the writes of a nested transaction, it could not run again."""
+        if self._may_be_stale and self._reads and await self.validate():
+            message = "a key that the outer transaction has read has changed, so it must run again"
+            raise LatitudeError("CONFLICT", message)
+        self._may_be_stale = False
 
     def _abandon_moment_if(self, is_written: Callable[[WrittenKeys], bool]) -> None:
         """Abandons a transaction's moment before a read that includes a write of its own session.

@@ -445,8 +445,9 @@ class Client:
     ) -> T:
         """Runs a function as one strictly serializable transaction, and returns its result.
 
-        The function runs again if another client changes a key that it has read, so it must have no other effects. It
-        never runs again after an unknown outcome. If it raises, nothing is written.
+        The function runs again if another client changes a key that it has read, or if its first run has read a stale
+        value. So it must have no other effects. It never runs again after an unknown outcome. If it raises, nothing
+        is written.
 
         `repeatable` declares a nested transaction safe to repeat, so that the enclosing function may run again.
         """

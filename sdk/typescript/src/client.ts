@@ -431,8 +431,8 @@ export class Client {
 
   /**
    * Runs `work` as one strictly serializable transaction, and returns its result. If it throws, nothing is written.
-   * It runs again if another client changes a key that it has read, so it must have no other effects. It never runs
-   * again after an unknown outcome.
+   * It runs again if another client changes a key that it has read, or if its first run has read a stale value. So it
+   * must have no other effects. It never runs again after an unknown outcome.
    */
   async transaction<T>(work: (tx: Transaction) => T | Promise<T>, options: TransactionOptions = {}): Promise<T> {
     if (typeof work !== "function") throw invalid("`transaction` needs a function: use `commit` for a list of changes");

@@ -64,12 +64,25 @@ export interface Sender {
 }
 
 /** The fields of a command that describe its call. */
-export type CallFields = Partial<Pick<pb.Command, "checksReads" | "contendedCall">>;
+export type CallFields = Partial<Pick<pb.Command, "checksReads" | "contendedCall" | "mayBeStale">>;
 
 /** Names a call after its first conflict, so that folds of local writes do not fail it again. */
 export function newCallId(): bigint {
   return randomBytes(8).readBigUInt64LE() | 1n;
 }
+
+/** The refusals of a commit that depend on its writes, and so on the values that the function has read. */
+const REFUSED_WRITES = [
+  "ARGUMENT_INVALID",
+  "BATCH_TOO_LARGE",
+  "KEY_EMPTY",
+  "KEY_TOO_LONG",
+  "KEYSPACE_UNKNOWN",
+  "OVERFLOW",
+  "PERMISSION_DENIED",
+  "TYPE_MISMATCH",
+  "VALUE_TOO_LARGE",
+];
 
 type Work<T> = (tx: Transaction) => T | Promise<T>;
 
@@ -95,6 +108,8 @@ export class Transaction {
   readonly #spans: { keyspace: string; span: pb.SpanMark }[] = [];
   readonly #writes = new Map<string, pb.CommitWrite>();
   readonly #contendedCall: bigint | undefined;
+  /** Whether its reads of keys need no round, as in a transaction's first run. A commit must check them. */
+  #mayBeStale: boolean;
   /** Whether a read has returned the result of an earlier one. */
   #hasReusedRead = false;
   #isOpen = true;
@@ -107,6 +122,7 @@ export class Transaction {
 
   private constructor(sender: Sender, moment: Moment | undefined, contendedCall?: bigint) {
     [this.#sender, this.#moment, this.#contendedCall] = [sender, moment, contendedCall];
+    this.#mayBeStale = !moment && contendedCall === undefined;
     this.#sessionWrites = moment && !moment.isRequired ? new WrittenKeys() : undefined;
   }
 
@@ -304,7 +320,8 @@ export class Transaction {
 
   async #send(keyspace: string, read: ops.Operation["operation"]): Promise<pb.Reply> {
     this.#checkOpen();
-    const request = this.#sender.prepare(keyspace, read, { contendedCall: this.#contendedCall });
+    const mayBeStale = this.#mayBeStale && read.case === "getMany";
+    const request = this.#sender.prepare(keyspace, read, { contendedCall: this.#contendedCall, mayBeStale });
     const sent = this.#moment?.read(request) ?? request();
     this.#readsInFlight++;
     return sent.finally(() => this.#readsInFlight--);
@@ -343,9 +360,18 @@ export class Transaction {
   async #commit(isRepeatable: boolean): Promise<string | undefined> {
     const writes = [...this.#writes.values()];
     if (!writes.length) return this.#validate();
-    this.#announceWrites(isRepeatable);
+    await this.#announceWrites(isRepeatable);
     const conditions = this.#conditions();
-    const result = await this.#sendCommit(conditions, writes);
+    let result: Written;
+    try {
+      result = await this.#sendCommit(conditions, writes);
+    } catch (error) {
+      const isRefused = error instanceof LatitudeError && error.outcome === "notApplied" && REFUSED_WRITES.includes(error.reason);
+      // If the check fails too, the first refusal explains more.
+      const changed = isRefused && (await this.#validate().catch(() => undefined));
+      if (changed) return changed;
+      throw error;
+    }
     if (result.failedBound === undefined) return changedRead(conditions, result);
     // With current values, the function might not have made the add.
     const changed = await this.#validate();
@@ -355,12 +381,13 @@ export class Transaction {
   }
 
   /** Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict. */
-  #announceWrites(isRepeatable: boolean): void {
+  async #announceWrites(isRepeatable: boolean): Promise<void> {
     for (const outer of Transaction.#enclosing()) {
       const write = [...this.#writes.values()].find((own) => outer.#hasRead(own.keyspace, keyOf(own)));
       if (!write || !outer.#hasCommit || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
       throw invalid(`a nested transaction writes ${shown(write)}, which the outer one has read: pass \`tx\` on instead`);
     }
+    for (const outer of isRepeatable ? [] : Transaction.#enclosing()) await outer.#requireCurrent();
     for (const outer of Transaction.#enclosing()) {
       // The later reads of a transaction must see these writes.
       outer.#moment?.abandon();
@@ -368,6 +395,14 @@ export class Transaction {
       warn("a nested transaction commits separately from the outer one: pass `tx` on instead");
       outer.#hasNestedWrites = true;
     }
+  }
+
+  /** Fails if the run has read a stale value. After the writes of a nested transaction, it could not run again. */
+  async #requireCurrent(): Promise<void> {
+    if (this.#mayBeStale && this.#reads.size && (await this.#validate())) {
+      throw new LatitudeError("CONFLICT", "a key that the outer transaction has read has changed, so it must run again");
+    }
+    this.#mayBeStale = false;
   }
 
   /** A callback inherits the list, and may outlive the function that has scheduled it. */

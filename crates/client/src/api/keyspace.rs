@@ -65,6 +65,8 @@ pub(crate) struct Options {
     pub(crate) cache: Option<Arc<Cache>>,
     /// Whether the conditions of a write check the strict reads of the same call.
     pub(crate) checks_reads: bool,
+    /// Whether a commit will check its reads of keys, which then need no round.
+    pub(crate) may_be_stale: bool,
     /// The id of a call that runs again after a conflict, or 0.
     pub(crate) contended_call: u64,
     /// Set for the reads of a function that runs at one moment.
@@ -112,6 +114,7 @@ impl Keyspace {
             ttl: None,
             cache: None,
             checks_reads: false,
+            may_be_stale: false,
             contended_call: 0,
             moment: None,
             is_repeatable: false,
@@ -287,6 +290,11 @@ impl Keyspace {
         let mut handle = self.for_call();
         handle.options.checks_reads = true;
         handle
+    }
+
+    pub(crate) fn allowing_stale(mut self, may_be_stale: bool) -> Self {
+        self.options.may_be_stale = may_be_stale;
+        self
     }
 
     /// Names the call in its later requests, so that folds of local writes do not fail it again.

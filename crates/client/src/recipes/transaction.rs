@@ -4,6 +4,9 @@
 //! are buffered. One [`Commit`] then sends both. The function runs again only after a failed condition, which proves
 //! that nothing was written.
 //!
+//! The first run reads keys without a round, so their values may be stale. Nothing leaves that run until a commit has
+//! checked them: no result, no error, and no write of a nested transaction that could not be repeated.
+//!
 //! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one range
 //! at one log position, and the transaction needs no commit. The run abandons the moment when it reads a key that its
 //! session has written meanwhile.
@@ -41,6 +44,19 @@ use crate::model::typed::{TypedValue, wrong_type};
 const USED_LATE: &str =
     "the transaction is used after its function has returned: await each read and each task";
 
+/// The refusals of a commit that depend on its writes, and so on the values that the function has read.
+const REFUSED_WRITES: [Reason; 9] = [
+    Reason::ArgumentInvalid,
+    Reason::BatchTooLarge,
+    Reason::KeyEmpty,
+    Reason::KeyTooLong,
+    Reason::KeyspaceUnknown,
+    Reason::Overflow,
+    Reason::PermissionDenied,
+    Reason::TypeMismatch,
+    Reason::ValueTooLarge,
+];
+
 tokio::task_local! {
     /// The transactions whose functions are running, from the outermost one.
     static RUNNING: Vec<Tx>;
@@ -71,6 +87,8 @@ struct Buffer {
     writes: BTreeMap<Address, Write>,
     written_twice: Option<Address>,
     reads_in_flight: usize,
+    /// Whether its reads of keys need no round.
+    may_be_stale: bool,
     /// Whether a read was answered from `reads`. The commit must then check even the session's latest writes.
     has_reused_read: bool,
     /// Whether the function has returned.
@@ -103,8 +121,9 @@ impl Client {
     /// Runs a function as one strictly serializable transaction, and returns its result.
     ///
     /// If another client changes a key that the function has read or a span that it has scanned, the function runs
-    /// again, until the timeout. So it must have no other effects, and must not panic if two reads disagree. It never
-    /// runs again after an unknown outcome. If it fails, nothing is written.
+    /// again, until the timeout. Its first run may also read stale values. So it must have no other effects, and must
+    /// not panic if a value is old or two reads disagree. It never runs again after an unknown outcome. If it fails,
+    /// nothing is written.
     ///
     /// A transaction inside the function commits separately, and cannot write a key that the function has read.
     /// After its writes, a conflict is an error instead of another run, unless it is
@@ -175,6 +194,7 @@ impl Keyspace {
         loop {
             let handle = &call;
             let tx = Tx::new(handle, moment.clone());
+            tx.buffer.lock().may_be_stale = conflicts == 0;
             let run = trace.next_run();
             let result = tx.enclose(function(tx.clone())).instrument(run.clone()).await;
             let buffer = tx.close().await;
@@ -242,7 +262,8 @@ impl Tx {
             moment.abandon_if(|own| addresses.iter().any(|at| own.has_key(&at.keyspace, &at.key)));
         }
         let unread = self.buffer.lock().unread(&addresses);
-        let (reader, mut states) = (self.reader(keyspace), Vec::new());
+        let reader = self.reader(keyspace).allowing_stale(self.buffer.lock().may_be_stale);
+        let mut states = Vec::new();
         if !unread.is_empty() && self.has_commit() {
             check_count(unread.len())?;
         }
@@ -342,6 +363,24 @@ impl Tx {
         RUNNING.scope(running, function)
     }
 
+    /// Fails if the run has read a stale value. Otherwise its later reads are current too. After the writes of a nested
+    /// transaction, it could not run again.
+    async fn require_current(&self) -> Result<()> {
+        let conditions = {
+            let buffer = self.buffer.lock();
+            (buffer.may_be_stale && !buffer.checked.is_empty()).then(|| buffer.conditions.clone())
+        };
+        if let Some(conditions) = conditions
+            && let CommitOutcome::Failed { .. } = Box::pin(check(&self.handle, conditions)).await?
+        {
+            let message =
+                "a key that the outer transaction has read has changed, so it must run again";
+            return Err(Error::new(Reason::Conflict, message));
+        }
+        self.buffer.lock().may_be_stale = false;
+        Ok(())
+    }
+
     /// Ends the run, and returns its reads and writes.
     async fn close(self) -> Buffer {
         self.buffer.lock().close();
@@ -352,6 +391,12 @@ impl Tx {
         let closed = Buffer { is_closed: true, ..Buffer::default() };
         std::mem::replace(&mut *self.buffer.lock(), closed)
     }
+}
+
+/// Sends a commit without writes.
+async fn check(handle: &Keyspace, conditions: Commit) -> Result<CommitOutcome> {
+    let answer = handle.commit(conditions).await;
+    Ok(answer.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })?.value)
 }
 
 impl<'a> Reading<'a> {
@@ -437,20 +482,25 @@ impl Buffer {
         if self.writes.is_empty() {
             return self.validate(handle).await;
         }
-        self.announce_writes(handle, enclosing)?;
-        let error = match self.to_commit() {
-            Ok(commit) => match handle.commit(commit).await?.value {
-                CommitOutcome::OutOfBounds { write } => self.out_of_bounds(write),
-                outcome => return Ok(self.name_changed(outcome)),
-            },
+        self.announce_writes(handle, enclosing).await?;
+        let committed = async { handle.commit(self.to_commit()?).await };
+        let error = match committed.await.map(|answer| answer.value) {
+            Ok(CommitOutcome::OutOfBounds { write }) => {
+                // With current values, the function might not have made the add.
+                return self.validate(handle).await?.map(Some).ok_or(self.out_of_bounds(write));
+            }
+            Ok(outcome) => return Ok(self.name_changed(outcome)),
             Err(error) => error,
         };
-        // With current values, the function might not have made these writes.
-        self.validate(handle).await?.map(Some).ok_or(error)
+        if error.may_have_applied() || !REFUSED_WRITES.contains(&error.reason) {
+            return Err(error);
+        }
+        // If the check fails too, the first refusal explains more.
+        self.validate(handle).await.ok().flatten().map(Some).ok_or(error)
     }
 
     /// Keeps the enclosing functions from running again. Fails if these writes would make one of them conflict.
-    fn announce_writes(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<()> {
+    async fn announce_writes(&self, handle: &Keyspace, enclosing: &[Tx]) -> Result<()> {
         let may_conflict = |outer: &&Tx| {
             outer.has_commit() && outer.handle.client().shares_cluster(handle.client())
         };
@@ -462,6 +512,9 @@ impl Buffer {
                 );
                 return Err(Error::new(Reason::ArgumentInvalid, message));
             }
+        }
+        if !handle.options().is_repeatable {
+            try_join_all(enclosing.iter().map(Tx::require_current)).await?;
         }
         for outer in enclosing {
             // The later reads of a transaction must see these writes.
@@ -492,11 +545,7 @@ impl Buffer {
         if self.reads.is_empty() && self.spans.is_empty() {
             return Ok(None);
         }
-        match handle.commit(self.all_conditions()).await {
-            Ok(answer) => Ok(self.name_changed(answer.value)),
-            // The request has no writes.
-            Err(error) => Err(Error { outcome: Outcome::NotApplied, ..error }),
-        }
+        Ok(self.name_changed(check(handle, self.all_conditions()).await?))
     }
 
     fn all_conditions(&self) -> Commit {

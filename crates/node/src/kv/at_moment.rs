@@ -73,6 +73,20 @@ pub(super) fn empty_result(request: &Request) -> v1::reply::Result {
 
 type KeysOfRange = (Arc<RangeRecord>, Vec<Key>);
 
+/// The distinct keys of each range, in order.
+pub(super) fn by_range(
+    kv: &Kv,
+    keyspace: &KeyspaceRecord,
+    keys: &[Key],
+) -> Result<Vec<KeysOfRange>, Error> {
+    let (directory, mut groups) = (kv.cluster.catalog.current(), BTreeMap::new());
+    for key in BTreeSet::from_iter(keys) {
+        let range = router::find_range(&directory, keyspace, RoutingKey::At(key.as_bytes()))?;
+        groups.entry(range.id).or_insert((range, Vec::new())).1.push(key.clone());
+    }
+    Ok(groups.into_values().collect())
+}
+
 struct Read<'a> {
     kv: &'a Kv,
     command: &'a v1::Command,
@@ -307,16 +321,8 @@ impl Read<'_> {
         Ok(Some(v1::reply::Result::GetMany(v1::GetManyResult { results })))
     }
 
-    /// The distinct keys of each range, in order.
     fn by_range(&self, keys: &[Key]) -> Result<Vec<KeysOfRange>, Error> {
-        let directory = self.kv.cluster.catalog.current();
-        let mut groups = BTreeMap::new();
-        for key in BTreeSet::from_iter(keys) {
-            let range =
-                router::find_range(&directory, self.keyspace, RoutingKey::At(key.as_bytes()))?;
-            groups.entry(range.id).or_insert((range, Vec::new())).1.push(key.clone());
-        }
-        Ok(groups.into_values().collect())
+        by_range(self.kv, self.keyspace, keys)
     }
 
     fn range_at(&self, at: RoutingKey<'_>) -> Result<Arc<RangeRecord>, Error> {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::at_moment::single;
 use super::deadlines::give_up_at;
+use super::read::read_for_first_run;
 use super::request::Request;
 use super::serve::Answer;
 use super::{Kv, router};
@@ -127,6 +128,13 @@ impl Read<'_> {
         let mut request = Box::new(self.request.clone());
         request.session_is_implicit = request.session.is_none() && required != *session;
         request.session = Some(required);
+        if self.command.may_be_stale
+            && is_strict
+            && let Some(results) =
+                read_for_first_run(kv, &request, self.keyspace, keys, session).await
+        {
+            return Ok(results);
+        }
         let shown = single::read(kv, self.command, request, self.keyspace, self.give_up).await?;
         session.join(&shown.observed)?;
         if self.request.receipt == v1::ReceiptDetail::Full {

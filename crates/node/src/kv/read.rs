@@ -35,6 +35,7 @@ use latitude_types::{
 };
 
 use self::locks::SnapshotLocks;
+pub(super) use self::rewind::first_run::read_for_first_run;
 use crate::host::clock::Clock;
 use crate::kv::request::{Operation, Paging, Scan};
 use crate::kv::serve::{Answer, Serving, internal};

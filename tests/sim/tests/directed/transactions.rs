@@ -2,6 +2,7 @@
 
 mod conditions;
 mod cuts;
+mod first_runs;
 mod folds;
 mod hot_counter;
 mod overflow;

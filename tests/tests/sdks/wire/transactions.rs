@@ -59,6 +59,7 @@ async fn only_an_abort_gives_a_new_id(scene: &mut Scene) -> Result<()> {
     let resent = scene.next_commit(1).await?;
     ensure!(resent.write()? != first.write()?, "an aborted id is sent again");
     resent.fail(Code::PermissionDenied, "PERMISSION_DENIED", NotApplied);
+    scene.next_commit(0).await?.fail(Code::PermissionDenied, "PERMISSION_DENIED", NotApplied);
     let result = call.await?;
     ensure!(result == failed(1, "PERMISSION_DENIED", false), "{result}");
     Ok(())
@@ -73,6 +74,56 @@ async fn a_failed_bound_counts_only_if_the_reads_hold(scene: &mut Scene) -> Resu
     let result = call.await?;
     ensure!(result == failed(2, "OUT_OF_BOUNDS", false), "{result}");
     Ok(())
+}
+
+async fn a_refused_write_counts_only_if_the_reads_hold(scene: &mut Scene) -> Result<()> {
+    let call = scene.adapter.call(purchase());
+    for (may_be_stale, check) in [(true, Some(Failed::FailedCondition(0))), (false, None)] {
+        let mut read = scene.next().await?;
+        while matches!(read.command.operation, Some(Operation::Join(_))) {
+            read.succeed("");
+            read = scene.next().await?;
+        }
+        ensure!(read.command.may_be_stale == may_be_stale, "{:?}", read.command);
+        let absent = v1::GetManyResult { results: vec![v1::GetResult::default()] };
+        read.reply(CLOCK, "", v1::reply::Result::GetMany(absent));
+        scene.next_commit(1).await?.fail(Code::InvalidArgument, "VALUE_TOO_LARGE", NotApplied);
+        scene.next_commit(0).await?.decide(check);
+    }
+    let result = call.await?;
+    ensure!(result == failed(2, "VALUE_TOO_LARGE", false), "{result}");
+    Ok(())
+}
+
+/// The nested transaction has one write, and the outer one has two.
+async fn nested_writes_wait_for_a_check_of_the_first_run(scene: &mut Scene) -> Result<()> {
+    let steps = json!([
+        ["get", "orders", "k"],
+        ["nest", "orders", "number", "1"],
+        ["put", "orders", "a", "v"],
+        ["put", "orders", "b", "v"]
+    ]);
+    let call = scene.adapter.call(json!({"op": "transaction", "args": steps}));
+    // The second check is that of the function's error.
+    for _ in 0..2 {
+        scene.next_commit(0).await?.decide(Some(Failed::FailedCondition(0)));
+    }
+    for writes in [1, 2] {
+        scene.next_commit(writes).await?.decide(None);
+    }
+    let result = call.await?;
+    ensure!(result == json!({"runs": 2, "result": [null]}), "{result}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_leaves_a_first_run_until_its_reads_are_checked() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    in_every_sdk(async |mut scene| {
+        a_refused_write_counts_only_if_the_reads_hold(&mut scene).await?;
+        nested_writes_wait_for_a_check_of_the_first_run(&mut scene).await
+    })
+    .await
 }
 
 async fn a_function_without_writes_has_a_known_outcome(scene: &mut Scene) -> Result<()> {

@@ -194,6 +194,7 @@ impl Run<'_> {
             no_forward: !attempt.may_forward,
             relay: self.relay == Relay::InUse,
             checks_reads: options.checks_reads && !read,
+            may_be_stale: options.may_be_stale,
             contended_call: options.contended_call,
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },

@@ -9,6 +9,7 @@
 //!         └─ result
 //! ```
 
+pub(super) mod first_run;
 mod newest;
 
 use std::sync::Arc;
