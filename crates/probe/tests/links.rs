@@ -137,6 +137,29 @@ fn every_repository_path_exists() {
     assert!(missing.is_empty(), "paths that do not exist:\n{}", missing.join("\n"));
 }
 
+/// On this page, a link whose text is in backticks names a function, and leads to its file.
+#[test]
+fn every_function_on_the_path_of_a_put_is_in_its_linked_file() {
+    let page = "docs/internals/put.md";
+    let markdown = read(page);
+    let functions: Vec<_> =
+        markdown.split("[`").skip(1).filter_map(|after| after.split_once("`](")).collect();
+    assert!(!functions.is_empty(), "{page} links to no function");
+    let mut missing = Vec::new();
+    for (text, rest) in functions {
+        let name = text.rsplit_once("::").map_or(text, |(_, name)| name);
+        let (target, _) = rest.split_once(')').unwrap();
+        let (path, _) = links(page, &format!("]({target})")).pop().unwrap();
+        let source = read(&path);
+        // A helper of the file's tests may have the same name.
+        let code = source.split("mod tests {").next().unwrap();
+        if !code.contains(&format!("fn {name}(")) && !code.contains(&format!("fn {name}<")) {
+            missing.push(format!("{path}: {text}"));
+        }
+    }
+    assert!(missing.is_empty(), "{page} links to missing functions:\n{}", missing.join("\n"));
+}
+
 #[test]
 fn the_index_links_to_every_page() {
     let linked: BTreeSet<_> = links(INDEX, &read(INDEX)).into_iter().map(|link| link.0).collect();
