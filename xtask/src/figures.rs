@@ -32,7 +32,7 @@ const TEMPLATE: &str = include_str!("figures/page.template");
 const CHART: &str = "docs/images/regions.svg";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
-const PARTS: [(&str, &str); 23] = [
+const PARTS: [(&str, &str); 24] = [
     ("regions", "--wide-area BOTH"),
     ("queries", "--wide-area --parts queries,orders PHASE"),
     ("failover", "failover TRIALS BOTH"),
@@ -57,6 +57,7 @@ const PARTS: [(&str, &str); 23] = [
     ("locks", "locks TURNS BOTH"),
     ("overload", "overload --node-cpus 0 --ranges 64 PHASE"),
     ("neighbours", "neighbours PHASE"),
+    ("distant-neighbours", "neighbours --wide-area PHASE"),
     ("large", "large ROWS --phases gets,restart,strict,causal,backup PHASE"),
 ];
 

@@ -8,7 +8,7 @@ use crate::rows::{CPU, Pair, RATE, REGIONS, Rows, Spread};
 type Render = fn(&Rows) -> Result<String>;
 
 /// Each table with the name of its markers.
-pub(super) const ALL: [(&str, Render); 14] = [
+pub(super) const ALL: [(&str, Render); 15] = [
     ("regions", regions),
     ("queries", queries),
     ("failover", failover),
@@ -21,7 +21,8 @@ pub(super) const ALL: [(&str, Render); 14] = [
     ("large", large),
     ("outages", outages),
     ("overload", overload),
-    ("neighbours", neighbours),
+    ("neighbours", |rows| neighbours(rows, "neighbours")),
+    ("distant-neighbours", |rows| neighbours(rows, "distant-neighbours")),
     ("commands", commands),
 ];
 
@@ -301,8 +302,8 @@ fn overload(rows: &Rows) -> Result<String> {
     })
 }
 
-fn neighbours(rows: &Rows) -> Result<String> {
-    let Rows(floods) = rows.select(json!({ "kind": "neighbours" }))?;
+fn neighbours(rows: &Rows, part: &str) -> Result<String> {
+    let Rows(floods) = rows.select(json!({ "part": part, "kind": "neighbours" }))?;
     let pointers = [
         "/flood",
         RATE,

@@ -24,8 +24,7 @@ pub(crate) async fn explain(
     let Explanation { mut reasons, mut improvements } =
         plan::explain(&cluster, id, &range.keyspace).ok_or_else(unknown)?;
     if let Some(preferred) = record.voters.first().filter(|first| first.node.0 != range.leader) {
-        reasons
-            .push(format!("{} will lead once it is reachable and has caught up.", preferred.node));
+        reasons.push(why_not_leading(control, preferred.node));
     }
     if !control.host.config.rebalance || directory.is_paused() {
         reasons.push("The rebalancer is off or paused, so nothing moves automatically.".into());
@@ -90,6 +89,18 @@ pub(crate) async fn explain(
         reasons,
         improvements,
     })
+}
+
+fn why_not_leading(control: &Control, preferred: NodeId) -> String {
+    match control.cluster.keeps_failing(preferred) {
+        true => format!(
+            "{preferred} has crashed, paused or been cut off repeatedly, so it gets no leaders for up to 8 minutes."
+        ),
+        // A node does not count its own failures.
+        false => format!(
+            "{preferred} will lead once it is reachable and has caught up, unless it is slow or keeps failing."
+        ),
+    }
 }
 
 fn split(state: &str, obstacle: Option<String>) -> String {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use latitude_client::{Level, wire};
+use latitude_client::{Level, RangeId, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
@@ -179,6 +179,11 @@ fn a_node_that_is_cut_off_again_and_again_waits_for_its_leaders() {
     led_by_n3(9, 4, async |test| {
         for probation in [0, 15, 30] {
             cut_and_heal(test, |cluster| cluster.isolate(3)).await;
+            if probation > 0 {
+                let range = RangeId(test.range_of("k").await?.range_id);
+                let reasons = test.host.client.admin().explain_range(range).await?.reasons.concat();
+                ensure!(reasons.contains("n3 has crashed, paused or been cut off"), "{reasons}");
+            }
             let took = until_n3_leads(test, 4, probation + 3).await?;
             ensure!(took + 5 * SECOND > probation * SECOND, "the leaders returned after {took:?}");
         }

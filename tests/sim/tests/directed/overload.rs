@@ -300,7 +300,7 @@ fn busy_ranges_divide_the_budget_and_one_range_alone_has_all_of_it() {
 
 #[test]
 fn a_range_with_distant_voters_gets_further_budgets_for_its_round_trip() {
-    let far = Duration::from_millis(20);
+    let far = Duration::from_millis(25);
     let layout = Layout { far: (far, far), ..regions(12) };
     play(with_small_budget(layout), split_at(&[]), async |script| {
         let [leader, ..] = script.nodes_of("a").await?;
@@ -346,13 +346,9 @@ fn large_writes_return_their_credit_when_they_end_or_after_half_a_second() {
 
 #[test]
 fn large_writes_also_wait_for_credit_across_regions() {
-    let far = Duration::from_millis(20);
+    let far = Duration::from_millis(25);
     let layout = Layout { far: (far, far), ..regions(16) };
-    play(with_small_budget(layout), split_at(&KEYS[1..]), async |script| {
-        script.host.client.admin().pause_rebalancer(true).await?;
-        for key in KEYS {
-            script.lead(key, 1).await?;
-        }
+    play(with_small_budget(layout), split_at(&[]), async |script| {
         for node in 1..=3 {
             script.on(move |cluster| cluster.slow_disk(node, 100_000 * SECOND)).await;
         }

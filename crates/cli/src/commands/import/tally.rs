@@ -28,6 +28,8 @@ pub(super) struct Tally {
     pub(super) lacks_final_newline: bool,
     /// The first line with each kind of warning.
     pub(super) warnings: BTreeMap<RowWarning, u64>,
+    /// Whether a row has failed because the keyspace is full.
+    is_keyspace_full: bool,
     /// The last line that was attempted, if the import stopped before the end of the file.
     pub(super) stopped_after: Option<u64>,
 }
@@ -67,6 +69,7 @@ impl Tally {
     pub(super) fn failed(&mut self, line: u64, error: &Error) {
         let outcome =
             if error.may_have_applied() { RowOutcome::Unknown } else { RowOutcome::NotApplied };
+        self.is_keyspace_full |= error.is_keyspace_full;
         self.count((outcome, error.reason.name()), line, &error.message, Exit::of(error));
     }
 
@@ -146,13 +149,17 @@ impl Tally {
             .failures
             .iter()
             .map(|((outcome, reason), failures)| {
-                json!({
+                let mut json = json!({
                     "reason": reason,
                     "outcome": outcome.name(),
                     "count": failures.count,
                     "first_line": failures.first_line,
                     "message": failures.message,
-                })
+                });
+                if self.is_keyspace_full && *reason == Reason::ValueTooLarge.name() {
+                    json["keyspace_full"] = json!(true);
+                }
+                json
             })
             .collect();
         json!({
@@ -206,6 +213,14 @@ stopped after line 9: later lines were not attempted"
                 "message": "the value of line 3 is too large",
             })
         );
+    }
+
+    #[test]
+    fn a_full_keyspace_has_its_flag_also_behind_a_row_that_was_too_large() {
+        let mut tally = tally();
+        tally.failed(8, &Error { is_keyspace_full: true, ..Error::new(Reason::ValueTooLarge, "") });
+        let flags = [0, 1].map(|reason| tally.json()["reasons"][reason]["keyspace_full"].clone());
+        assert_eq!(flags, [json!(true), Json::Null]);
     }
 
     #[test]
