@@ -402,7 +402,7 @@ mod tests {
             let reply = registry.dispatch(NodeId(1), RANGE, Generation(1), &append(index));
             let mut reply = Box::pin(reply.expect("the replica is here"));
             let polled = futures::poll!(&mut reply);
-            assert!(polled.is_pending(), "the group has had no turn yet");
+            assert!(polled.is_pending(), "the group has not been polled yet");
             replies.push(reply);
         }
         // The order of the later polls does not matter.

@@ -1,49 +1,41 @@
 //! Lets a node run few long computations at a time, so that they delay neither the runtime nor each other's keyspaces.
 //!
 //! ```text
-//!   job ─▶ the queue of its owner ─▶ the queue of the node ─▶ a turn
+//!   request ─▶ the queue of its keyspace ─▶ the queue of all requests ─┬─▶ the queue of the node ─▶ a turn
+//!   log entries ───────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The node has one more turn than any owner may take. So one flood delays no other owner, and each further flood delays
-//! it only by the jobs that are about to run. A job that is dropped leaves the queues.
+//! The first two queues have the same number of permits. So however many jobs a keyspace has, a job of another keyspace
+//! waits only for those that are running. The node has one permit more, so requests alone never stop a log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use latitude_storage::{Engine, Lane, offload};
 use latitude_types::KeyspaceId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most computations of one owner at a time. The engine has at least twice as many threads for reads.
+/// The most computations of requests at a time. The engine has at least twice as many threads for reads.
 const RUNNING_MAX: usize = 8;
 
 /// The queues of a node's jobs.
 pub struct Turns {
-    /// The turns that one owner may take.
-    share: usize,
+    /// The turns that requests may take.
+    permits: usize,
     node: Arc<Semaphore>,
-    /// Jobs keep the queue of their owner alive.
-    owners: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
+    requests: Arc<Semaphore>,
+    /// Jobs keep the queue of their keyspace alive.
+    keyspaces: Mutex<BTreeMap<KeyspaceId, Weak<Semaphore>>>,
 }
 
-/// The jobs that wait for each other.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Owner {
-    Requests(KeyspaceId),
-    /// Log entries never queue behind the requests of their keyspace, which may be waiting for them.
-    Entries(KeyspaceId),
-}
-
-/// The right to run one job, until it is dropped.
+/// The right to run one job of a request, until it is dropped.
 pub struct Turn {
-    _of_node: OwnedSemaphorePermit,
-    _of_owner: OwnedSemaphorePermit,
+    _permits: [OwnedSemaphorePermit; 3],
 }
 
 impl Default for Turns {
-    /// An owner gets one turn for every two threads of the runtime.
+    /// Requests get one turn for every two threads of the runtime.
     fn default() -> Self {
         let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self::new((threads / 2).clamp(1, RUNNING_MAX))
@@ -51,54 +43,37 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// Queues in which an owner gets up to `share` turns at a time.
-    pub fn new(share: usize) -> Self {
-        Self { share, node: Arc::new(Semaphore::new(share + 1)), owners: Mutex::default() }
+    /// Queues in which requests get this many turns at a time.
+    pub fn new(permits: usize) -> Self {
+        let [node, requests] = [permits + 1, permits].map(|count| Arc::new(Semaphore::new(count)));
+        Self { permits, node, requests, keyspaces: Mutex::default() }
     }
 
-    /// Runs a job of a request in its turn, on a thread of the engine. A job that has started keeps its turn, even if
-    /// this future is dropped.
-    pub async fn run<T: Send + 'static>(
-        &self,
-        engine: &dyn Engine,
-        keyspace: KeyspaceId,
-        job: impl FnOnce() -> T + Send + 'static,
-    ) -> T {
-        let turn = self.take(keyspace).await;
-        let job = move || {
-            let _turn = turn;
-            job()
-        };
-        // In the background lane, it could hold its turn while it waits for a sweep or a snapshot.
-        offload(engine, Lane::Foreground, job).await
-    }
-
-    /// Waits for the turn of a request.
+    /// Waits for the turn of a request. Poll the future until it ends, or drop it: it can get its turn between two polls.
     pub async fn take(&self, keyspace: KeyspaceId) -> Turn {
-        self.take_for(Owner::Requests(keyspace)).await
+        let of_keyspace = acquire(&self.queue_of(keyspace)).await;
+        let of_requests = acquire(&self.requests).await;
+        Turn { _permits: [acquire(&self.node).await, of_requests, of_keyspace] }
     }
 
     /// Waits for a turn to apply log entries.
-    pub(crate) async fn take_for_entries(&self, keyspace: KeyspaceId) -> Turn {
-        self.take_for(Owner::Entries(keyspace)).await
+    pub(crate) async fn take_for_entries(&self) -> OwnedSemaphorePermit {
+        acquire(&self.node).await
     }
 
-    async fn take_for(&self, owner: Owner) -> Turn {
-        let never_closed = "no queue is closed";
-        let _of_owner = self.queue_of(owner).acquire_owned().await.expect(never_closed);
-        let _of_node = Arc::clone(&self.node).acquire_owned().await.expect(never_closed);
-        Turn { _of_node, _of_owner }
-    }
-
-    fn queue_of(&self, owner: Owner) -> Arc<Semaphore> {
-        let mut owners = self.owners.lock();
-        owners.get(&owner).and_then(Weak::upgrade).unwrap_or_else(|| {
-            owners.retain(|_, queue| queue.strong_count() > 0);
-            let queue = Arc::new(Semaphore::new(self.share));
-            owners.insert(owner, Arc::downgrade(&queue));
+    fn queue_of(&self, keyspace: KeyspaceId) -> Arc<Semaphore> {
+        let mut keyspaces = self.keyspaces.lock();
+        keyspaces.get(&keyspace).and_then(Weak::upgrade).unwrap_or_else(|| {
+            keyspaces.retain(|_, queue| queue.strong_count() > 0);
+            let queue = Arc::new(Semaphore::new(self.permits));
+            keyspaces.insert(keyspace, Arc::downgrade(&queue));
             queue
         })
     }
+}
+
+async fn acquire(queue: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    Arc::clone(queue).acquire_owned().await.expect("no queue is closed")
 }
 
 #[cfg(test)]
@@ -106,52 +81,36 @@ mod tests {
     use std::time::Duration;
 
     use futures::future::join_all;
-    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
 
     const JOB: Duration = Duration::from_secs(1);
 
-    /// Queues 20 requests of each flooded keyspace, and then one job of `owner`. Returns how long that job has waited,
-    /// and how long all have taken, in jobs.
-    async fn beside_floods(flooded: &[u32], owner: Owner) -> (u64, u64) {
+    #[tokio::test(start_paused = true)]
+    async fn jobs_run_one_at_a_time_and_a_flood_delays_another_keyspace_by_one_job() {
         let (turns, began) = (&Turns::default(), Instant::now());
-        let floods = flooded.iter().flat_map(|id| [Owner::Requests(KeyspaceId(*id)); 20]);
-        let waits = join_all(floods.chain([owner]).map(|owner| async move {
-            let _turn = turns.take_for(owner).await;
+        let keyspaces = [[16; 20].as_slice(), &[17]].concat();
+        let waits = join_all(keyspaces.into_iter().map(|keyspace| async move {
+            let _turn = turns.take(KeyspaceId(keyspace)).await;
             let waited = began.elapsed();
             sleep(JOB).await;
             waited
         }));
-        (waits.await.last().unwrap().as_secs(), began.elapsed().as_secs())
+        assert_eq!(waits.await.last(), Some(&JOB));
+        assert_eq!(began.elapsed(), 21 * JOB);
+        drop(turns.take(KeyspaceId(18)).await);
+        assert_eq!(turns.keyspaces.lock().len(), 1, "an idle keyspace has no queue");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_gets_its_share_and_delays_neither_other_keyspaces_nor_its_own_entries() {
-        assert_eq!(beside_floods(&[16], Owner::Requests(KeyspaceId(16))).await, (20, 21));
-        assert_eq!(beside_floods(&[16], Owner::Requests(KeyspaceId(17))).await, (0, 20));
-        assert_eq!(beside_floods(&[16], Owner::Entries(KeyspaceId(16))).await, (0, 20));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn several_floods_share_the_turns_of_the_node_and_delay_another_owner_by_one_job() {
-        assert_eq!(beside_floods(&[16, 17, 18], Owner::Entries(KeyspaceId(16))).await, (1, 31));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_job_that_times_out_never_runs_and_leaves_nothing_behind() {
-        let (turns, engine) = (Turns::default(), MemoryEngine::open(&MemoryDisk::new()).unwrap());
-        let (running, data) =
-            ([turns.take(KeyspaceId(15)).await, turns.take(KeyspaceId(16)).await], Arc::new(()));
-        for keyspace in [16, 17].map(KeyspaceId) {
-            let held = Arc::clone(&data);
-            let waiting = turns.run(&engine, keyspace, move || held);
-            assert!(timeout(JOB, waiting).await.is_err());
-            assert_eq!(Arc::strong_count(&data), 1);
-        }
+    async fn entries_have_a_turn_that_no_request_can_take_and_share_the_others() {
+        let turns = Turns::default();
+        let running = turns.take(KeyspaceId(16)).await;
+        assert!(timeout(JOB, turns.take(KeyspaceId(17))).await.is_err());
+        let _applying = timeout(JOB, turns.take_for_entries()).await.unwrap();
+        assert!(timeout(JOB, turns.take_for_entries()).await.is_err());
         drop(running);
-        assert_eq!(timeout(JOB, turns.run(&engine, KeyspaceId(18), || 7)).await, Ok(7));
-        assert_eq!(turns.owners.lock().len(), 1);
+        assert!(timeout(JOB, turns.take_for_entries()).await.is_ok());
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod disk;
 pub(crate) mod distances;
 pub(crate) mod events;
 pub(crate) mod frames;
+pub(crate) mod heavy_work;
 pub(crate) mod large_frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
@@ -44,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use self::clock::Clock;
 use self::config::NodeConfig;
 use self::events::Events;
+use self::heavy_work::HeavyWork;
 use self::metrics::Metrics;
 use self::ports::{CpuMeter, StallMeter};
 use self::settings::RuntimeSettings;
@@ -77,7 +79,7 @@ pub(crate) struct Host {
     pub(crate) throttle: Throttle,
     pub(crate) write_queue: Arc<WriteQueue>,
     /// The one pool for filters, large collections and large replies.
-    pub(crate) heavy_work: Arc<Turns>,
+    pub(crate) heavy_work: HeavyWork,
     /// The watches that wait to build a large frame.
     pub(crate) large_frames: Turns,
     pub(crate) cpu: Mutex<CpuWindow>,

@@ -40,6 +40,7 @@ use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
 use crate::host::disk::Shortages;
 use crate::host::events::Events;
+use crate::host::heavy_work::HeavyWork;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
 use crate::host::settings::RuntimeSettings;
@@ -166,6 +167,10 @@ impl Node {
             Connections::new(config.limits.connections_max, config.limits.unsent_bytes_max);
         let host = Arc::new(Host {
             settings: RuntimeSettings::new(&config, process),
+            heavy_work: HeavyWork {
+                turns: Arc::clone(shared.heavy_work()),
+                engine: Arc::clone(&engine),
+            },
             write_queue: WriteQueue::new(config.limits.large_write_bytes()),
             config,
             address,
@@ -183,7 +188,6 @@ impl Node {
             draining: AtomicBool::new(false),
             disk: Shortages::default(),
             throttle: Throttle::default(),
-            heavy_work: Arc::clone(shared.heavy_work()),
             large_frames: Turns::new(large_frames::TURNS_MAX),
             cpu: Mutex::default(),
             stalls,

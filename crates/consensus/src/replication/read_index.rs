@@ -106,7 +106,7 @@ impl Group {
         Ok(index)
     }
 
-    /// Like [`Self::read_index`], but without a turn of the range's Raft task, so that each read can call it. Works
+    /// Like [`Self::read_index`], but without a poll of the range's Raft task, so that each read can call it. Works
     /// only on a leader that has applied its whole log. `None`: the read needs [`Self::read_index`].
     pub async fn idle_read_index(&self) -> Option<u64> {
         let ticket = self.network.acks.ticket();

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   wake-up ─▶ several ranges ready? ─ no ───────────────────────────────────▶ tokio's queue
-//!                       └─ yes ─▶ held, by stage ─▶ sorter: one stage a turn ───┘
+//!                       └─ yes ─▶ held, by stage ─▶ sorter: one stage a poll ───┘
 //! ```
 //!
 //! Only wake-ups are held. Each task remains a tokio task, so any idle core can take it. The sorter never waits for a
@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 
 /// A kind of task that runs for each log entry. The sorter cycles through the stages in this order.
 ///
-/// All sources of events precede [`Stage::Core`], so that a core handles several events in one turn.
+/// All sources of events precede [`Stage::Core`], so that a core handles several events in one poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     /// The node's task that proposes entries, and replies to their clients.

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Host;
 use super::tasks::spawn_detached;
 
-/// The most turns of a keyspace at a time. A step of another request waits for about this many frames.
+/// The most turns at a time. A step of another request waits for about this many frames.
 pub(crate) const TURNS_MAX: usize = 8;
 
 /// A place in the queue. It resolves when its watch may build one frame, and is given up when it is dropped.

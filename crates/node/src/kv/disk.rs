@@ -78,7 +78,7 @@ impl Kv {
         }
         let rows = Arc::clone(&self.shared_rows);
         let job = move || read(Pass { tier: Tier::Disk, decoder: Decoder::Shared(&rows) });
-        self.host.heavy_work.run(engine, keyspace, job).await
+        self.host.heavy_work.run(keyspace, job).await
     }
 }
 

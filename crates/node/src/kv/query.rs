@@ -90,7 +90,7 @@ pub(super) async fn in_background<T: Send + 'static>(
     until: Instant,
     step: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let done = kv.host.heavy_work.run(&*kv.host.engine, keyspace, step);
+    let done = kv.host.heavy_work.run(keyspace, step);
     timeout_at(until, done).await.map_err(|_| {
         let message =
             "the deadline passed while the query waited for others: retry, or use a longer timeout";

@@ -10,11 +10,11 @@
 
 use std::time::Duration;
 
-use latitude_consensus::Turn;
 use latitude_range::{Decoder, Reader};
 use latitude_storage::Tier;
 use latitude_types::{Error, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::unmet::{RESULT, Unmet, Waiter};
 use super::view::{Gaps, Target, Unchecked, View};
@@ -86,9 +86,9 @@ impl Gaps {
 }
 
 /// A pinned snapshot is read in one pass, so any collection counts as large.
-async fn turn_to_read(&Target { kv, handle, .. }: &Target<'_>) -> Option<Turn> {
+async fn turn_to_read(&Target { kv, handle, .. }: &Target<'_>) -> Option<AbortOnDropHandle<()>> {
     match handle.record.value_type.has_elements() {
-        true => Some(kv.host.heavy_work.take(handle.record.keyspace).await),
+        true => Some(kv.host.heavy_work.borrow_turn(handle.record.keyspace).await),
         false => None,
     }
 }

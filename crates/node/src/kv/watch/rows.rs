@@ -88,7 +88,7 @@ async fn read_once<T: Send + 'static>(
                 (handle.record.keyspace, move || read_in(&node, &replica, Pass::BULK));
             match handle.record.value_type.has_elements() {
                 // Each change of a large collection can make all its watches scan.
-                true => Box::pin(kv.host.heavy_work.run(engine, keyspace, job)).await,
+                true => Box::pin(kv.host.heavy_work.run(keyspace, job)).await,
                 false => offload(engine, Lane::Background, job).await,
             }
         }

@@ -24,5 +24,5 @@ pub(crate) async fn in_turn<T: Send + 'static>(
     keyspace: KeyspaceId,
     encode: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    Box::pin(host.heavy_work.run(&*host.engine, keyspace, encode)).await
+    Box::pin(host.heavy_work.run(keyspace, encode)).await
 }
