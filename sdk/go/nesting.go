@@ -38,7 +38,7 @@ func (tx *Tx) announceWrites(ctx context.Context) error {
 			}
 		}
 	}
-	for outer := tx.outer; outer != nil && !tx.options.isRepeatable; outer = outer.outer {
+	for outer := tx.outer; outer != nil; outer = outer.outer {
 		if err := outer.requireCurrent(ctx); err != nil {
 			return err
 		}
@@ -54,12 +54,13 @@ func (tx *Tx) announceWrites(ctx context.Context) error {
 	return nil
 }
 
-// requireCurrent fails if the run has read a stale value. After the writes of a nested transaction,
-// it could not run again.
+// requireCurrent fails if the run has read a stale value. The writes of a nested transaction stay,
+// whatever becomes of the run.
 func (tx *Tx) requireCurrent(ctx context.Context) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if !tx.mayBeStale.Load() {
+	if !tx.mayBeStale.Load() || len(tx.reads) == 0 {
+		tx.mayBeStale.Store(false)
 		return nil
 	}
 	changed, err := tx.validate(ctx, tx.client)

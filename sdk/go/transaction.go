@@ -370,10 +370,11 @@ func (tx *Tx) finish(ctx context.Context, failure error) (changed string, err er
 		client.contendedCall = 0
 	}
 	if failure == nil && len(tx.writes) > 0 {
-		if err := tx.announceWrites(ctx); err != nil {
-			return "", err
+		var result Committed
+		err := tx.announceWrites(ctx)
+		if err == nil {
+			result, err = client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
 		}
-		result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions, Writes: tx.writes}, tx.options)
 		if failed, ok := errors.AsType[*Error](err); ok && failed.Outcome == NotApplied && slices.Contains(refusedWrites, failed.Reason) {
 			// If the check fails too, the first refusal explains more.
 			changed, _ := tx.validate(ctx, &client)
@@ -403,6 +404,10 @@ func (tx *Tx) validate(ctx context.Context, client *Client) (changed string, err
 		return "", nil
 	}
 	result, err := client.commit(ctx, &pb.Commit{Conditions: tx.conditions}, tx.options)
+	if tx.mayBeStale.Load() && len(tx.reads) > 0 && errors.Is(err, Reason("BATCH_TOO_LARGE")) {
+		// With current values, the function might have read fewer keys.
+		return tx.changedRead(Committed{}), nil
+	}
 	if err != nil {
 		if failed, ok := errors.AsType[*Error](err); ok {
 			failed.Outcome = NotApplied // The request has no writes.

@@ -4,7 +4,7 @@ A transaction's function takes no locks. Each key and each span that it reads be
 writes are buffered. It runs again only after a failed condition, which proves that nothing was written.
 
 The first run reads keys without a round, so their values may be stale. Nothing leaves that run until a commit has
-checked them: no result, no error, and no write of a nested transaction that could not be repeated.
+checked them: no result, no error, and no write of a nested transaction.
 
 After a conflict, a function without writes runs at one moment. If all replies are exact, they show one position of one
 log, so that run needs no commit. It abandons the moment when it reads a key that its session has written meanwhile.
@@ -260,10 +260,10 @@ class Buffer:
         await self.check_finished()
         if self.only_reads:
             return await self.validate()
-        await self._announce_writes(is_repeatable=is_repeatable)
         writes = [pb.CommitWrite(keyspace=name, write=write) for (name, _), write in self._writes.items()]
         commit = pb.Commit(conditions=self._key_conditions() + self._span_conditions(), writes=writes)
         try:
+            await self._announce_writes(is_repeatable=is_repeatable)
             result = await self._send_commit(commit)
         except LatitudeError as error:
             if error.reason in _REFUSED_WRITES and not isinstance(error, UnknownOutcomeError):
@@ -290,6 +290,11 @@ class Buffer:
         except UnknownOutcomeError as error:
             # The request has no writes.
             raise LatitudeError(error.reason, error.message) from None
+        except LatitudeError as error:
+            # With current values, the function might have read fewer keys.
+            if self._may_be_stale and self._reads and error.reason == "BATCH_TOO_LARGE":
+                return _shown(next(iter(self._reads)))
+            raise
 
     async def _send_commit(self, commit: pb.Commit) -> Written:
         """After a reused read, the commit must check even the session's latest writes. So it names no call."""
@@ -303,7 +308,7 @@ class Buffer:
             if shared and outer.sender.context.nodes.cluster_id == self.sender.context.nodes.cluster_id:
                 key = _shown(min(shared))
                 raise invalid(f"a nested transaction writes {key}, which the outer one has read: pass `tx` on instead")
-        for outer in () if is_repeatable else _enclosing():
+        for outer in _enclosing():
             await outer._require_current()
         for outer in _enclosing():
             # The later reads of a transaction must see these writes.
@@ -314,7 +319,7 @@ class Buffer:
                 outer.has_nested_writes = True
 
     async def _require_current(self) -> None:
-        """Fails if the run has read a stale value. After the writes of a nested transaction, it could not run again."""
+        """Fails if the run has read a stale value. The writes of a nested transaction stay, whatever becomes of it."""
         if self._may_be_stale and self._reads and await self.validate():
             message = "a key that the outer transaction has read has changed, so it must run again"
             raise LatitudeError("CONFLICT", message)

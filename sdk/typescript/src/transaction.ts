@@ -360,10 +360,10 @@ export class Transaction {
   async #commit(isRepeatable: boolean): Promise<string | undefined> {
     const writes = [...this.#writes.values()];
     if (!writes.length) return this.#validate();
-    await this.#announceWrites(isRepeatable);
     const conditions = this.#conditions();
     let result: Written;
     try {
+      await this.#announceWrites(isRepeatable);
       result = await this.#sendCommit(conditions, writes);
     } catch (error) {
       const isRefused = error instanceof LatitudeError && error.outcome === "notApplied" && REFUSED_WRITES.includes(error.reason);
@@ -387,7 +387,7 @@ export class Transaction {
       if (!write || !outer.#hasCommit || !outer.#sender.nodes.sharesCluster(this.#sender.nodes)) continue;
       throw invalid(`a nested transaction writes ${shown(write)}, which the outer one has read: pass \`tx\` on instead`);
     }
-    for (const outer of isRepeatable ? [] : Transaction.#enclosing()) await outer.#requireCurrent();
+    for (const outer of Transaction.#enclosing()) await outer.#requireCurrent();
     for (const outer of Transaction.#enclosing()) {
       // The later reads of a transaction must see these writes.
       outer.#moment?.abandon();
@@ -397,7 +397,7 @@ export class Transaction {
     }
   }
 
-  /** Fails if the run has read a stale value. After the writes of a nested transaction, it could not run again. */
+  /** Fails if the run has read a stale value. The writes of a nested transaction stay, whatever becomes of it. */
   async #requireCurrent(): Promise<void> {
     if (this.#mayBeStale && this.#reads.size && (await this.#validate())) {
       throw new LatitudeError("CONFLICT", "a key that the outer transaction has read has changed, so it must run again");
@@ -422,6 +422,9 @@ export class Transaction {
     try {
       return conditions.length ? changedRead(conditions, await this.#sendCommit(conditions, [])) : undefined;
     } catch (error) {
+      const [first] = this.#mayBeStale ? this.#reads.values() : [];
+      // With current values, the function might have read fewer keys.
+      if (first && error instanceof LatitudeError && error.reason === "BATCH_TOO_LARGE") return shown(first);
       if (!(error instanceof UnknownOutcomeError)) throw error;
       // The request has no writes.
       throw new LatitudeError(error.reason, "the reads of the transaction could not be checked", { cause: error });

@@ -5,7 +5,7 @@
 //! that nothing was written.
 //!
 //! The first run reads keys without a round, so their values may be stale. Nothing leaves that run until a commit has
-//! checked them: no result, no error, and no write of a nested transaction that could not be repeated.
+//! checked them: no result, no error, and no write of a nested transaction.
 //!
 //! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one range
 //! at one log position, and the transaction needs no commit. The run abandons the moment when it reads a key that its
@@ -363,15 +363,16 @@ impl Tx {
         RUNNING.scope(running, function)
     }
 
-    /// Fails if the run has read a stale value. Otherwise its later reads are current too. After the writes of a nested
-    /// transaction, it could not run again.
+    /// Fails if the run has read a stale value. Otherwise its later reads are current too. The writes of a nested
+    /// transaction stay, whatever becomes of this run.
     async fn require_current(&self) -> Result<()> {
         let conditions = {
             let buffer = self.buffer.lock();
             (buffer.may_be_stale && !buffer.checked.is_empty()).then(|| buffer.conditions.clone())
         };
         if let Some(conditions) = conditions
-            && let CommitOutcome::Failed { .. } = Box::pin(check(&self.handle, conditions)).await?
+            && let CommitOutcome::Failed { .. } =
+                Box::pin(check(&self.handle, conditions, true)).await?
         {
             let message =
                 "a key that the outer transaction has read has changed, so it must run again";
@@ -394,9 +395,15 @@ impl Tx {
 }
 
 /// Sends a commit without writes.
-async fn check(handle: &Keyspace, conditions: Commit) -> Result<CommitOutcome> {
-    let answer = handle.commit(conditions).await;
-    Ok(answer.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })?.value)
+async fn check(handle: &Keyspace, conditions: Commit, may_be_stale: bool) -> Result<CommitOutcome> {
+    match handle.commit(conditions).await {
+        Ok(answer) => Ok(answer.value),
+        // With current values, the function might have read fewer keys.
+        Err(error) if may_be_stale && error.reason == Reason::BatchTooLarge => {
+            Ok(CommitOutcome::Failed { condition: 0 })
+        }
+        Err(error) => Err(Error { outcome: Outcome::NotApplied, ..error }),
+    }
 }
 
 impl<'a> Reading<'a> {
@@ -482,8 +489,10 @@ impl Buffer {
         if self.writes.is_empty() {
             return self.validate(handle).await;
         }
-        self.announce_writes(handle, enclosing).await?;
-        let committed = async { handle.commit(self.to_commit()?).await };
+        let committed = async {
+            self.announce_writes(handle, enclosing).await?;
+            handle.commit(self.to_commit()?).await
+        };
         let error = match committed.await.map(|answer| answer.value) {
             Ok(CommitOutcome::OutOfBounds { write }) => {
                 // With current values, the function might not have made the add.
@@ -513,9 +522,7 @@ impl Buffer {
                 return Err(Error::new(Reason::ArgumentInvalid, message));
             }
         }
-        if !handle.options().is_repeatable {
-            try_join_all(enclosing.iter().map(Tx::require_current)).await?;
-        }
+        try_join_all(enclosing.iter().map(Tx::require_current)).await?;
         for outer in enclosing {
             // The later reads of a transaction must see these writes.
             if let Some(moment) = &outer.moment {
@@ -545,7 +552,8 @@ impl Buffer {
         if self.reads.is_empty() && self.spans.is_empty() {
             return Ok(None);
         }
-        Ok(self.name_changed(check(handle, self.all_conditions()).await?))
+        let may_be_stale = self.may_be_stale && !self.checked.is_empty();
+        Ok(self.name_changed(check(handle, self.all_conditions(), may_be_stale).await?))
     }
 
     fn all_conditions(&self) -> Commit {

@@ -95,11 +95,24 @@ async fn a_refused_write_counts_only_if_the_reads_hold(scene: &mut Scene) -> Res
     Ok(())
 }
 
+async fn a_first_run_that_is_too_large_for_its_check_runs_again(scene: &mut Scene) -> Result<()> {
+    let call = scene.adapter.call(purchase());
+    for writes in [1, 0, 1, 0] {
+        scene.next_commit(writes).await?.fail(Code::InvalidArgument, "BATCH_TOO_LARGE", NotApplied);
+    }
+    let result = call.await?;
+    ensure!(result == failed(2, "BATCH_TOO_LARGE", false), "{result}");
+    Ok(())
+}
+
 /// The nested transaction has one write, and the outer one has two.
-async fn nested_writes_wait_for_a_check_of_the_first_run(scene: &mut Scene) -> Result<()> {
+async fn nested_writes_wait_for_a_check_of_the_first_run(
+    scene: &mut Scene,
+    nest: &str,
+) -> Result<()> {
     let steps = json!([
         ["get", "orders", "k"],
-        ["nest", "orders", "number", "1"],
+        [nest, "orders", "number", "1"],
         ["put", "orders", "a", "v"],
         ["put", "orders", "b", "v"]
     ]);
@@ -121,7 +134,10 @@ async fn nothing_leaves_a_first_run_until_its_reads_are_checked() -> Result<()> 
     latitude_tests::needs!(SDKS);
     in_every_sdk(async |mut scene| {
         a_refused_write_counts_only_if_the_reads_hold(&mut scene).await?;
-        nested_writes_wait_for_a_check_of_the_first_run(&mut scene).await
+        for nest in ["nest", "nest_repeatable"] {
+            nested_writes_wait_for_a_check_of_the_first_run(&mut scene, nest).await?;
+        }
+        a_first_run_that_is_too_large_for_its_check_runs_again(&mut scene).await
     })
     .await
 }

@@ -140,6 +140,34 @@ fn a_first_run_returns_no_key_that_is_due() {
 }
 
 #[test]
+fn a_first_run_sees_the_last_renewal_of_a_lock() {
+    let layout = Layout { far: (ONE_WAY, ONE_WAY), ..regions(8) };
+    play(layout, wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) }, async |script| {
+        let [near, leader, _] = script.nearest_first().await;
+        script.lead("a", leader).await?;
+        let _lock = script.strict().try_lock("a", 6 * SECOND).await?.context("it is held")?;
+        let client = script.host.name().clone();
+        script.on(move |cluster| cluster.place_near_all_nodes(&client)).await;
+        script.on(move |cluster| cluster.delay_lane(leader, near, Class::Raft, LAG)).await;
+        let expiry = async |node, may_be_stale| {
+            let read = Operation::GetMany(wire::GetMany { keys: vec!["a".into()] });
+            let read = wire::Command { may_be_stale, ..command(Level::Strict, read) };
+            match script.host.send(node, read).await?.result {
+                Some(wire::reply::Result::GetMany(got)) => {
+                    Ok(got.results[0].expiry.context("the lock has ended")?.at_unix_ms)
+                }
+                other => bail!("{other:?} is not the result of a read"),
+            }
+        };
+        // The leader applies a renewal while the near node still waits for its entry.
+        let first = expiry(leader, false).await?;
+        while expiry(leader, false).await? == first {}
+        ensure!(expiry(near, true).await? > first);
+        Ok(())
+    });
+}
+
+#[test]
 fn in_a_region_that_is_cut_off_a_transaction_fails_with_a_known_outcome() {
     between_regions(7, async |script, near, _| {
         script.on(move |cluster| cluster.isolate(near)).await;

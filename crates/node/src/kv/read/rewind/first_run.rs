@@ -10,6 +10,7 @@
 //! | 3. Its base has the local writes that a strict read must see. | The commit requires no fold for the keys that were read. So it would overwrite an acknowledged put that the function has never seen. |
 //! | 4. It reads the base, and no delta. | The commit relies on a value that its condition does not cover. |
 //! | 5. No key is locked or due. | The key is about to change, so the run is wasted. |
+//! | 6. No key of a log-only range expires. | The renewal of a lock is no change, so an old expiry would pass the check. |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,13 +97,15 @@ impl Serving<'_> {
             || demand.nodes().all(|node| is_active(node) || demand.listed(node) == Timestamp::ZERO)
     }
 
-    /// Steps 4 and 5.
+    /// Steps 4 to 6.
     async fn settled_rows(&self) -> Option<Box<Rows>> {
         let open = Arc::clone(&self.handle.group.locks().borrow());
         let read = self.read_base(|serving, pass| serving.rewind(pass, Timestamp::MAX, false));
         let Rewound::Rows(rows) = read.await.ok()? else { return None };
         let now_ms = self.kv.host.clock.estimate().unix_ms();
         let is_due = rows.expiries.iter().any(|(_, at_ms)| *at_ms <= now_ms);
-        (!is_due && oldest_lock(&open, &rows.spans) == Timestamp::MAX).then_some(rows)
+        let is_locked = oldest_lock(&open, &rows.spans) < Timestamp::MAX;
+        let may_be_renewed = !self.handle.has_streams() && !rows.expiries.is_empty();
+        (!is_due && !is_locked && !may_be_renewed).then_some(rows)
     }
 }
