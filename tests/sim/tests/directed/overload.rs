@@ -346,14 +346,18 @@ fn large_writes_return_their_credit_when_they_end_or_after_half_a_second() {
 
 #[test]
 fn large_writes_also_wait_for_credit_across_regions() {
-    let far = Duration::from_millis(25);
+    let far = Duration::from_millis(75);
     let layout = Layout { far: (far, far), ..regions(16) };
-    play(with_small_budget(layout), split_at(&[]), async |script| {
+    let keyspace =
+        wire::CreateKeyspaceRequest { prefer: layout.regions[0].clone(), ..split_at(&[]) };
+    play(with_small_budget(layout), keyspace, async |script| {
+        script.lead("a", 1).await?;
         for node in 1..=3 {
             script.on(move |cluster| cluster.slow_disk(node, 100_000 * SECOND)).await;
         }
-        // The round trip triples the credit, so three of these use it up.
-        let counts = large_burst(script, 384 << 10, 500).await?;
+        // The round trip about halves their cost, so three of these use up the credit. The timeout ends the waits before
+        // the first three return it.
+        let counts = large_burst(script, 310 << 10, 750).await?;
         ensure!(counts == [0, 13], "{counts:?}");
         Ok(())
     });

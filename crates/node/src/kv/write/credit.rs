@@ -17,12 +17,15 @@ use crate::host::stages::Stage;
 use crate::host::throttle::Debtor;
 use crate::host::write_queue::{Arrival, Limit};
 use crate::kv::serve::Serving;
-use crate::replica::proposer::budgets_of;
+use crate::replica::proposer::travel_time;
 
 /// About what a row stores beside its key and value, in bytes.
 const ROW_OVERHEAD: usize = 64;
 /// A write with more bytes of values is large.
 const SMALL_BYTES_MAX: usize = 64 << 10;
+/// A large write that travels for this long needs half of its credit. With a shorter time, `bench neighbours --wide-area`
+/// shows long delays, and with a longer one it shows a lower rate in a single range.
+const HALF_CREDIT_AT: Duration = Duration::from_millis(150);
 /// A slower large write probably waits for a lock or a replica. It causes no work then, so it returns its credit.
 const LOAN_MAX: Duration = Duration::from_millis(500);
 
@@ -89,7 +92,8 @@ impl Serving<'_> {
     /// and at the disks.
     async fn wait_for_large_writes(&self, write: Arrival, bytes: usize) -> Result<Loan, Error> {
         let Self { kv, handle, .. } = *self;
-        let bytes = bytes / budgets_of(&handle.group, &kv.cluster.peers);
+        let travels = travel_time(&handle.group, &kv.cluster.peers);
+        let bytes = bytes as f64 / (1.0 + travels.div_duration_f64(HALF_CREDIT_AT));
         let mut ticket = kv.host.write_queue.enter(Limit::LargeWrites, write, bytes as u64);
         if !ticket.wait(self.end_of_queueing()).await {
             kv.host.metrics.shedding.count(Cause::QueueDelay);

@@ -56,16 +56,6 @@ pub(super) fn cost(operation: &Operation, priority: Priority) -> usize {
     if priority == Priority::Normal { operation.size() + OPERATION_COST } else { 0 }
 }
 
-/// The multiple of the budget for a range, given the round trips from its leader to all voters.
-///
-/// An entry spends the round trip to a quorum on its way, and is in no queue then. One budget would leave the node idle
-/// for that time, so the range gets the bytes that the node can process meanwhile.
-pub(super) fn multiple(mut round_trips: Vec<Duration>) -> usize {
-    round_trips.sort_unstable();
-    let to_quorum = round_trips.get(round_trips.len() / 2).copied().unwrap_or_default();
-    1 + to_quorum.div_duration_f64(BUDGET_TAKES) as usize
-}
-
 impl EntryBudget {
     pub(crate) fn new(bytes: usize, age_max: Duration) -> Self {
         Self { bytes, age_max, entries: Mutex::default() }
@@ -74,7 +64,9 @@ impl EntryBudget {
     /// The room for the operations of a range's next entry: an equal share beside the other ranges' large entries.
     ///
     /// Entries in flight cannot shrink. So ranges that become busy at once exceed the budget for one round of entries.
-    pub(super) fn room(&self, range: RangeId, budgets: usize, now: Instant) -> usize {
+    pub(super) fn room(&self, range: RangeId, travel_time: Duration, now: Instant) -> usize {
+        // With one budget, the node would be idle while the entries travel.
+        let budgets = 1 + travel_time.div_duration_f64(BUDGET_TAKES) as usize;
         let (bytes, entries) = (self.bytes * budgets, self.entries.lock());
         let newest_first = entries.in_flight.values().rev();
         let recent = newest_first.take_while(|(_, proposed)| now < *proposed + self.age_max);
@@ -114,7 +106,7 @@ mod tests {
         for ranges in [2, 8, 64, 500] {
             let (budget, now) = (Arc::new(EntryBudget::new(BYTES, AGE_MAX)), Instant::now());
             let propose = |range| {
-                let room = budget.room(range, 1, now);
+                let room = budget.room(range, Duration::ZERO, now);
                 (range, room, (room > ROOM_MIN).then(|| budget.charge(range, now)))
             };
             let entries = 2 * ranges;
@@ -137,27 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn a_range_gets_further_budgets_only_for_the_round_trip_to_its_quorum() {
-        let of =
-            |millis: &[u64]| multiple(millis.iter().map(|ms| Duration::from_millis(*ms)).collect());
-        assert_eq!(
-            [of(&[0]), of(&[0, 1, 220]), of(&[220, 0, 80]), of(&[0, 0, 80, 80, 220])],
-            [1, 1, 5, 5]
-        );
-    }
-
-    #[test]
     fn only_the_recent_entries_of_other_ranges_take_room() {
         let (budget, began) = (Arc::new(EntryBudget::new(BYTES, AGE_MAX)), Instant::now());
         let (healthy, later) = (RangeId(99), began + AGE_MAX);
         let _without_quorum: Vec<_> =
             (0..40).map(|entry| budget.charge(RangeId(entry / 2), began)).collect();
-        assert_eq!(budget.room(healthy, 1, began), BYTES / 41);
+        assert_eq!(budget.room(healthy, Duration::ZERO, began), BYTES / 41);
         let _own = budget.charge(healthy, later);
-        assert_eq!(budget.room(healthy, 1, later), BYTES);
+        assert_eq!(budget.room(healthy, Duration::ZERO, later), BYTES);
         let slow = [(); 2].map(|()| budget.charge(RangeId(98), later));
-        assert_eq!(budget.room(healthy, 1, later), BYTES / 3);
+        assert_eq!(budget.room(healthy, Duration::ZERO, later), BYTES / 3);
         drop(slow);
-        assert_eq!(budget.room(healthy, 1, later), BYTES);
+        assert_eq!(budget.room(healthy, Duration::ZERO, later), BYTES);
     }
 }

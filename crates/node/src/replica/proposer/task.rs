@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep_until};
 use super::batch::{Batch, Proposal, gather};
 use super::budget::ROOM_MIN;
 use super::stamper::Stamper;
-use super::{BarrierRequest, EntryBudget, Settled, budgets_of};
+use super::{BarrierRequest, EntryBudget, Settled, travel_time};
 use crate::cluster::peers::Peers;
 use crate::host::Host;
 use crate::host::distances::SAME_SITE;
@@ -172,7 +172,7 @@ impl Task {
         let group = &self.stamper.group;
         let room = || match group.range() {
             RangeId::META => usize::MAX,
-            range => self.budget.room(range, budgets_of(group, &self.peers), Instant::now()),
+            range => self.budget.room(range, travel_time(group, &self.peers), Instant::now()),
         };
         gather(first, &mut self.held, &mut self.waiting, room)
     }

@@ -164,6 +164,18 @@ fn only_slow_commits_over_long_links_allow_many_entries_in_flight() {
     assert_eq!([limit(1, 0), limit(90, 0), limit(1, 80), limit(90, 80)], [2, 2, 2, 16]);
 }
 
+#[test]
+fn the_farthest_voter_of_the_nearest_quorum_sets_the_travel_time() {
+    let of = |millis: &[u64]| {
+        round_trip_to_quorum(millis.iter().copied().map(Duration::from_millis).collect())
+            .as_millis()
+    };
+    assert_eq!(
+        [of(&[0]), of(&[0, 1, 220]), of(&[220, 0, 80]), of(&[0, 1, 80, 80, 220])],
+        [0, 1, 80, 80]
+    );
+}
+
 #[tokio::test]
 async fn a_barrier_is_settled_once_every_earlier_entry_is() {
     let (proposer, settle) = proposer();
