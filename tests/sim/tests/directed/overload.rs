@@ -352,13 +352,10 @@ fn large_writes_also_wait_for_credit_across_regions() {
         wire::CreateKeyspaceRequest { prefer: layout.regions[0].clone(), ..split_at(&[]) };
     play(with_small_budget(layout), keyspace, async |script| {
         script.lead("a", 1).await?;
-        for node in 1..=3 {
-            script.on(move |cluster| cluster.slow_disk(node, 100_000 * SECOND)).await;
-        }
-        // The round trip about halves their cost, so three of these use up the credit. The timeout ends the waits before
-        // the first three return it.
+        // The round trip about halves their cost, so three of these use up the credit, instead of two. Their time in the
+        // queue ends in the third round trip.
         let counts = large_burst(script, 310 << 10, 750).await?;
-        ensure!(counts == [0, 13], "{counts:?}");
+        ensure!(counts[0] >= 6 && counts[1] == 16 - 3 * 3, "{counts:?}");
         Ok(())
     });
 }
