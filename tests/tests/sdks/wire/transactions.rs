@@ -105,16 +105,17 @@ async fn a_first_run_that_is_too_large_for_its_check_runs_again(scene: &mut Scen
     Ok(())
 }
 
-/// The nested transaction has one write, and the outer one has two.
+/// The nested transaction has one write, and the outer one has two. Those come first, because a function that has failed
+/// without writes runs again at a moment, which this node cannot serve.
 async fn nested_writes_wait_for_a_check_of_the_first_run(
     scene: &mut Scene,
     nest: &str,
 ) -> Result<()> {
     let steps = json!([
         ["get", "orders", "k"],
-        [nest, "orders", "number", "1"],
         ["put", "orders", "a", "v"],
-        ["put", "orders", "b", "v"]
+        ["put", "orders", "b", "v"],
+        [nest, "orders", "number", "1"]
     ]);
     let call = scene.adapter.call(json!({"op": "transaction", "args": steps}));
     // The second check is that of the function's error.
