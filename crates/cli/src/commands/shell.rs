@@ -111,6 +111,8 @@ pub(super) fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, 
 
 struct Shell<'a> {
     state: State,
+    /// See [`line::parse`].
+    grammar: Option<clap::Command>,
     context: Rc<Context>,
     runtime: &'a Runtime,
 }
@@ -126,7 +128,7 @@ impl<'a> Shell<'a> {
     fn new(state: State, runtime: &'a Runtime) -> Self {
         let context = Context::of_shell();
         context.begin_session(state.to.clone(), Session::new());
-        Self { state, context: Rc::new(context), runtime }
+        Self { state, grammar: None, context: Rc::new(context), runtime }
     }
 
     /// Reads and runs lines from the terminal.
@@ -202,7 +204,7 @@ impl<'a> Shell<'a> {
         output: &mut Output<'_>,
     ) -> Result<Done, Failure> {
         let started = Instant::now();
-        let command = match line::parse(text, &self.state)? {
+        let command = match line::parse(text, &self.state, &mut self.grammar)? {
             Parsed::Nothing => return Ok(Done::Next(Exit::Success)),
             Parsed::Help(help) => {
                 output.raw(help.as_bytes())?;

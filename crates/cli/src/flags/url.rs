@@ -32,7 +32,15 @@ pub(crate) fn parse_with_url(
     grammar: Command,
     words: &[OsString],
 ) -> Result<ArgMatches, clap::Error> {
-    let matches = grammar.clone().try_get_matches_from(words)?;
+    apply_url(grammar.clone().try_get_matches_from(words)?, || grammar, words)
+}
+
+/// The second step of [`parse_with_url`]. `grammar` must not have parsed a line yet.
+pub(crate) fn apply_url(
+    matches: ArgMatches,
+    grammar: impl FnOnce() -> Command,
+    words: &[OsString],
+) -> Result<ArgMatches, clap::Error> {
     let Some((name, given)) = matches.subcommand() else { return Ok(matches) };
     let text = given.try_get_one::<String>("url").ok().flatten();
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(matches) };
@@ -43,7 +51,7 @@ pub(crate) fn parse_with_url(
     }
     // Skip nested subcommands: the `--keyspace` of `admin role create` has a different meaning.
     let grammar =
-        grammar.mut_subcommand(name, |command| command.mut_args(|arg| with_default(arg, &url)));
+        grammar().mut_subcommand(name, |command| command.mut_args(|arg| with_default(arg, &url)));
     grammar.try_get_matches_from(words)
 }
 

@@ -35,7 +35,7 @@ fn lines() {
     let state = state();
     fuzz(LINES, |bytes| {
         let Ok(line) = std::str::from_utf8(bytes) else { return false };
-        match parse(line, &state) {
+        match parse(line, &state, &mut None) {
             Ok(parsed) => matches!(parsed, Parsed::Line(_)),
             Err(Failure::Usage(message)) => {
                 assert!(!message.is_empty() && !message.starts_with("error"), "{message}");

@@ -12,7 +12,7 @@ use super::state::State;
 use crate::commands::ClusterCommand;
 use crate::failure::Failure;
 use crate::flags::receipt::{ReceiptArg, join_receipt};
-use crate::flags::url::parse_with_url;
+use crate::flags::url::apply_url;
 use crate::grammar::tips::with_tip;
 use crate::message::{of_parser, shorten};
 
@@ -124,7 +124,12 @@ pub(super) enum Parsed {
     Line(Box<Line>),
 }
 
-pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
+/// Parses a line. `built` keeps the grammar between lines, because building it takes far longer than a request.
+pub(super) fn parse(
+    text: &str,
+    state: &State,
+    built: &mut Option<Command>,
+) -> Result<Parsed, Failure> {
     let words = shlex::split(text).ok_or_else(|| {
         let message = "the line has an unclosed quote, or ends with a backslash";
         Failure::Usage(message.to_string())
@@ -133,9 +138,14 @@ pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
         return Ok(Parsed::Nothing);
     }
     let words = join_receipt(words.into_iter().map(Into::into));
-    let matches = parse_with_url(grammar(state), &words);
+    let matches = built.get_or_insert_with(|| grammar(state)).try_get_matches_from_mut(&words);
+    let matches = matches.and_then(|matches| apply_url(matches, || grammar(state), &words));
     match matches.and_then(|matches| Grammar::from_arg_matches(&matches)) {
-        Ok(Grammar { line }) => Ok(Parsed::Line(Box::new(line))),
+        Ok(Grammar { line }) => {
+            // The other commands may change the state, which has the defaults.
+            built.take_if(|_| !matches!(line, Line::Cluster(_)));
+            Ok(Parsed::Line(Box::new(line)))
+        }
         Err(error) if !error.use_stderr() => Ok(Parsed::Help(of_parser(&error))),
         // Clap would print the whole help instead of an error message.
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -241,12 +251,33 @@ mod tests {
     }
 
     fn get(line: &str, state: &State) -> GetArgs {
-        let parsed = parse(line, state).unwrap();
+        let parsed = parse(line, state, &mut None).unwrap();
         let Parsed::Line(parsed) = parsed else { panic!("{line:?} is not a command") };
         let Line::Cluster(ClusterCommand::Get(args)) = *parsed else {
             panic!("{line:?} is not a get")
         };
         args
+    }
+
+    #[test]
+    fn a_line_is_parsed_alike_after_any_other() {
+        let (state, mut built) = (state("-k users"), None);
+        let lines = [
+            "get a -k other",
+            "get a",
+            "help get",
+            "get",
+            "put a b --url latitude://b:2/orders",
+            "admin status",
+            "nonsense",
+        ];
+        for line in lines.iter().chain(&lines) {
+            let outcome = |built: &mut _| format!("{:?}", parse(line, &state, built));
+            assert_eq!(outcome(&mut built), outcome(&mut None));
+            assert!(built.is_some());
+        }
+        parse("use orders", &state, &mut built).unwrap();
+        assert!(built.is_none(), "the next line needs other defaults");
     }
 
     #[test]
@@ -272,7 +303,7 @@ mod tests {
 
     #[test]
     fn the_keyspace_of_the_shell_does_not_move_locks() {
-        let parsed = format!("{:?}", parse("lock job", &state("-k users")).unwrap());
+        let parsed = format!("{:?}", parse("lock job", &state("-k users"), &mut None).unwrap());
         assert!(parsed.contains(r#"lock_keyspace: "locks""#), "{parsed}");
     }
 
@@ -280,13 +311,13 @@ mod tests {
     fn words_are_split_as_a_unix_shell_does() {
         let args = get(r#"get 'a b' "c d" e\ f "" # and a comment"#, &state(""));
         assert_eq!(args.keys, ["a b", "c d", "e f", ""]);
-        assert!(matches!(parse("  # only a comment", &state("")), Ok(Parsed::Nothing)));
+        assert!(matches!(parse("  # only a comment", &state(""), &mut None), Ok(Parsed::Nothing)));
     }
 
     #[test]
     fn an_invalid_line_is_a_usage_error() {
         for line in ["get 'a", "get a\\", "get", "frobnicate", "level weak", "timing", "admin"] {
-            let refused = parse(line, &state("")).err();
+            let refused = parse(line, &state(""), &mut None).err();
             let Some(Failure::Usage(message)) = refused else { panic!("{line}: {refused:?}") };
             assert!(!message.is_empty() && !message.starts_with("error"), "{line}: {message}");
         }
