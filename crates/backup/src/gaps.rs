@@ -25,6 +25,6 @@ pub(crate) fn no_instant(cause: &str) -> String {
 pub fn omitted_transaction(id: &str) -> String {
     format!(
         "the transaction {id} was waiting for a keyspace that was not saved, so the backup has none of its writes, \
-         even if it has committed since"
+         even if it has committed"
     )
 }

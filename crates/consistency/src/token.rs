@@ -22,6 +22,7 @@
 mod folds;
 pub(crate) mod moment;
 
+use latitude_probe::InjectedBug;
 use latitude_types::{
     ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, KeyspaceId, NodeId,
     OriginTimestamps, RangeId, Reason, SESSION_RANGES_MAX, Timestamp,
@@ -112,7 +113,7 @@ impl Token {
     /// Every node whose local writes the token refers to.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let lists = self.folds.lists().into_iter().chain([&self.deps.seen]);
-        lists.flat_map(|list| &list.by_node).map(|(node, _)| *node)
+        lists.flat_map(|list| &list.by_node).map(|(node, _)| node.origin())
     }
 
     /// Merges the clock of a node that the session has contacted.
@@ -182,6 +183,9 @@ impl Token {
         self.observe_clock(self.deps.seen.highest().max(self.deps.log_highest().time));
         // Every commit timestamp that a session sees, at any level, raises its session timestamp.
         self.observe_commit_ts(deps.log_highest());
+        if !InjectedBug::SessionBelowDecision.is_on() {
+            self.observe_commit_ts(deps.decided_by());
+        }
     }
 
     /// Drops dependencies on local writes at or below these origin timestamps, which are durably visible on

@@ -45,7 +45,7 @@ impl Retired {
     pub fn remove_from(&self, deps: &mut Dependencies) {
         deps.log.retain(|entry| !self.has_range(entry.range));
         deps.floors.retain(|keyspace, _| !self.keyspaces.contains(keyspace.0.into()));
-        deps.seen.by_node.retain(|(node, _)| !self.has_node(*node));
+        deps.seen.by_node.retain(|(node, _)| !self.has_node(node.origin()));
     }
 
     /// Adds the keyspaces that are dropped in a directory, and their ranges.

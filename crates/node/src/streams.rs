@@ -24,6 +24,7 @@ mod applied;
 mod batching;
 mod checkpoint;
 mod copies;
+mod decisions;
 mod delivery;
 mod dependencies;
 mod first_replicas;
@@ -83,6 +84,7 @@ use crate::host::metrics::local_writes::LocalWrites;
 use crate::host::write_queue::WriteQueue;
 use crate::replica::Replicas;
 pub(crate) use checkpoint::persisted_watermarks;
+pub(crate) use decisions::{DecidedKey, unfinished};
 pub(crate) use dependencies::{behind_reported, demand_of, follow_base, unmet_logs};
 pub(crate) use missing::{Demand, Missing};
 pub(crate) use sending::{confine, serve as serve_pull};
@@ -191,6 +193,8 @@ struct State {
     row_index: retention::RowIndex,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
+    /// The same for its last decision, since it has started.
+    last_decision: Timestamp,
     /// An upper bound on the times of the admissions under which this node has ever accepted a write.
     own_admission: Timestamp,
     /// The same for a prefix of each remote stream.
@@ -269,6 +273,7 @@ impl Streams {
             unclaimed,
             row_index: retention::RowIndex::default(),
             last_write,
+            last_decision: Timestamp::ZERO,
             own_admission: clock.hybrid().peek(),
             used_admissions: BTreeMap::new(),
             own_bytes,

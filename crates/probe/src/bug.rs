@@ -172,6 +172,24 @@ bugs! {
     TransactionOutsideCut = "transaction-outside-cut",
     /// A read of several ranges takes a key whose tombstone was dropped for one that was never written.
     DroppedTombstoneIgnored = "dropped-tombstone-ignored",
+    /// A transaction replies at its votes, and stores no decision.
+    DecisionOmitted = "decision-omitted",
+    /// A reader shows a decided write without depending on the decision.
+    DecisionNotInherited = "decision-not-inherited",
+    /// A session depends on a decision as on any local write, so it needs the coordinator's stream.
+    DecisionNeedsStream = "decision-needs-stream",
+    /// A dependency on a decision does not raise the session timestamp.
+    SessionBelowDecision = "session-below-decision",
+    /// A reader uses a decision before the last one of its transaction is visible.
+    DecisionUsedAlone = "decision-used-alone",
+    /// A local remove does not depend on the decision that it has seen.
+    RemoveForgetsDecision = "remove-forgets-decision",
+    /// A node aborts a transaction with a dropped keyspace without asking its coordinator for a decision.
+    DecisionUnasked = "decision-unasked",
+    /// A coordinator that is gone is sealed while one of its transactions is open.
+    OpenCoordinatorSealed = "open-coordinator-sealed",
+    /// A coordinator refuses an outdated condition, although an earlier attempt may have committed.
+    RefusalIgnoresVote = "refusal-ignores-vote",
 }
 
 impl InjectedBug {

@@ -62,7 +62,7 @@ pub struct Delta {
     pub level: Level,
     /// The ids of the live elements that it removes.
     pub removed_ids: Vec<OperationId>,
-    /// Its TTL.
+    /// Its TTL, or its [decision](Self::decision).
     pub extensions: Vec<Extension>,
     /// Its causal dependencies; none for an eventual write.
     pub deps: Dependencies,
@@ -70,9 +70,9 @@ pub struct Delta {
 
 impl Delta {
     /// The time that decides between writes to a register: the write's birth, which is below its origin
-    /// timestamp.
+    /// timestamp. A decision counts as a write with its transaction's version.
     pub fn time(&self) -> WriteTime {
-        WriteTime::of_local_write(&self.id)
+        self.decision().map_or_else(|| WriteTime::of_local_write(&self.id), |it| it.version)
     }
 
     /// Its TTL in milliseconds, which counts from its birth.
@@ -100,7 +100,7 @@ impl Delta {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let what = "delta";
         let delta: Self = codec::decode(what, VERSION, checked(bytes)?)?;
-        extension::check(what, &delta.extensions, &[extension::TTL])?;
+        extension::check(what, &delta.extensions, &[extension::TTL, extension::DECISION])?;
         Ok(delta)
     }
 
@@ -212,6 +212,41 @@ mod tests {
             Delta::key_of(&delta().encode()),
             Ok((delta().keyspace, delta().key.as_bytes()))
         );
+    }
+
+    fn decision(key: &[u8], origin_ms: u64) -> Delta {
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(1) };
+        let (version, last) = (WriteTime::of_log_write(commit_ts, 0), Timestamp::from_ms(10));
+        let mut decision = Delta {
+            origin_ts: Timestamp::from_ms(origin_ms),
+            key: Key::new(key).unwrap(),
+            op: Op::Transact,
+            id: OperationId { kind: OperationKind::Log, ..delta().id },
+            extensions: vec![Extension::decision(crate::Decision { version, last })],
+            ..delta()
+        };
+        decision.deps.seen.advance(NodeId(3).decisions(), Timestamp::from_ms(2));
+        decision
+    }
+
+    #[test]
+    fn the_layout_of_a_decision_never_changes() {
+        let stored = include_str!("decision.hex").trim();
+        assert_eq!(hex::encode(decision(b"k", 9).encode()), stored);
+        assert_eq!(Delta::decode(&hex::decode(stored).unwrap()), Ok(decision(b"k", 9)));
+    }
+
+    #[test]
+    fn a_decision_is_used_only_with_the_last_one_of_its_transaction() {
+        let mut overlay = crate::Overlay::default();
+        overlay.insert(decision(b"a", 9).into());
+        overlay.insert(decision(b"b", 10).into());
+        for _ in 0..2 {
+            let all = latitude_types::KeySpan::all();
+            let used = |ms| overlay.visible(&all, |_| Timestamp::from_ms(ms)).keys().count();
+            assert_eq!([9, 10].map(used), [0, 2]);
+            overlay.index();
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
+use crate::decision::Decision;
 use crate::lives::Head;
 use crate::span_report::SpanReport;
 use crate::step::Step;
@@ -39,6 +40,8 @@ pub(crate) const TIMED_LOCK: u16 = 26;
 pub(crate) const RENEWED: u16 = 27;
 /// In the row of any type but a register: the start of its [life](crate::lives), and its hidden lives.
 pub(crate) const LIVES: u16 = 28;
+/// In a delta: a [`Decision`].
+pub(crate) const DECISION: u16 = 29;
 
 /// Data that an operation, a delta or a row may have in addition to its fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -86,6 +89,11 @@ impl Extension {
         Self { kind: SUM_LIMIT, body: Bytes::new() }
     }
 
+    /// The content of a delta with [`Op::Transact`](crate::Op::Transact).
+    pub fn decision(decision: Decision) -> Self {
+        Self { kind: DECISION, body: codec::encode_between(&[], &decision, 0).into() }
+    }
+
     pub(crate) fn span_report(report: &SpanReport) -> Self {
         Self { kind: SPAN_REPORT, body: codec::encode_between(&[], report, 0).into() }
     }
@@ -120,6 +128,8 @@ pub(crate) fn check(
         }
         if kind == TOUCHED {
             codec::decode_to_end::<WriteTime>(what, &extension.body)?;
+        } else if kind == DECISION {
+            codec::decode_to_end::<Decision>(what, &extension.body)?;
         } else if kind == LIVES {
             Head::decode(&extension.body)?;
         } else if !matches!(kind, TRANSACTION | STEP | SPAN_REPORT | SUM_LIMIT | TIMED_LOCK)
@@ -140,6 +150,11 @@ pub(crate) fn number(extensions: &[Extension], kind: u16) -> Option<u64> {
 /// The time of the touch among the extensions.
 pub(crate) fn touched(extensions: &[Extension]) -> Option<WriteTime> {
     postcard::from_bytes(&extensions.iter().find(|extension| extension.kind == TOUCHED)?.body).ok()
+}
+
+/// The decision among the extensions.
+pub(crate) fn decision(extensions: &[Extension]) -> Option<Decision> {
+    postcard::from_bytes(&extensions.iter().find(|extension| extension.kind == DECISION)?.body).ok()
 }
 
 /// The transaction among the extensions.

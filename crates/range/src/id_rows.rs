@@ -40,6 +40,8 @@ impl Ids for StagedIds<'_, '_> {
 /// The id rows beside one key in a snapshot.
 pub(crate) struct ReadIds<'a> {
     pub(crate) view: &'a dyn View,
+    /// The snapshot with a [decided](crate::decision) write to the key.
+    pub(crate) decided: Option<&'a Staged<'a>>,
     pub(crate) keyspace: KeyspaceId,
     pub(crate) key: &'a Key,
 }
@@ -49,7 +51,11 @@ impl Ids for ReadIds<'_> {
 
     fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, ApplyError> {
         let row = key::base::id_key(self.keyspace, self.key, id);
-        decode(self.view.get(Column::Base, &row)?.as_deref())
+        let found = match self.decided {
+            Some(staged) => staged.get(&row)?,
+            None => self.view.get(Column::Base, &row)?,
+        };
+        decode(found.as_deref())
     }
 
     fn record(&mut self, _: &OperationId, _: IdStatus) -> Result<(), ApplyError> {

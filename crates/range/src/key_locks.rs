@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use latitude_storage::{Column, View, key};
-use latitude_types::{Key, KeySpan, OperationId, RangeId, Timestamp};
+use latitude_types::{Key, KeySpan, NodeId, OperationId, RangeId, Timestamp};
 
 use crate::meta::RangeMeta;
 use crate::record::Record;
@@ -63,6 +63,12 @@ impl Locks {
     /// The record of a transaction.
     pub fn record(&self, id: &OperationId) -> Option<&Arc<Record>> {
         self.records.get(id)
+    }
+
+    /// Whether a transaction of this coordinator has voted before `time`, and its writes are not applied yet.
+    pub fn has_unfinished(&self, coordinator: NodeId, time: Timestamp) -> bool {
+        let is_of = |record: &Record| record.attempt.coordinator == coordinator;
+        self.records().any(|it| is_of(it) && it.voted.time < time && !it.writes.is_empty())
     }
 
     /// The locks on a key, and then those on the spans that have it. So an exclusive lock is the first.

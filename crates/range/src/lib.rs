@@ -21,7 +21,7 @@
 //! | applying an entry (start here) | `range`, `staged`, `open_rows`, `read_set`, `merge`, `split`, `result` |
 //! | retried writes | `ids`, `id_rows` |
 //! | local writes | `overlay`, `fold`, `version_bounds` |
-//! | transactions | `transaction`, `step`, `record`, `key_locks`, `salvage` |
+//! | transactions | `transaction`, `step`, `record`, `key_locks`, `decision`, `salvage` |
 //! | scans in transactions | `span_set`, `span_check`, `span_rows`, `span_walk`, `span_notes`, `span_report` |
 //! | TTLs and the locks of clients | `expiry`, `lives`, `touch`, `lock` |
 //! | reads and watches | `reader`, `decoder`, `query`, `history`, `finishes`, `changes`, `feed`, `position` |
@@ -35,6 +35,7 @@ mod audit;
 mod changes;
 mod codec;
 mod command;
+mod decision;
 mod decoder;
 mod delta;
 mod entry;
@@ -90,6 +91,7 @@ pub use codec::{DecodeError, PostcardError, encode_between};
 pub use command::{
     Audit, Condition, Expire, Precondition, Split, Sweep, Transaction, TransactionWrite,
 };
+pub use decision::Decision;
 pub use decoder::{Allowance, Decoder, SMALL_WORK_BYTES_MAX, SharedRows};
 pub use delta::Delta;
 pub use entry::{

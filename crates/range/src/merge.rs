@@ -545,7 +545,7 @@ impl Delta {
             // An origin is removed only after its last write is folded.
             None => self.admitted <= meta.last_commit_ts,
         };
-        if is_folded || !meta.holds(self.keyspace, &self.key) {
+        if is_folded || self.is_decision() || !meta.holds(self.keyspace, &self.key) {
             return Ok(());
         }
         let commit_ts =

@@ -62,6 +62,25 @@ impl VisibleDeltas {
         }
     }
 
+    /// Whether a reader needs the records of transactions.
+    pub fn has_decisions(&self) -> bool {
+        self.0.values().flatten().any(|delta| delta.is_decision())
+    }
+
+    /// Whether a key has a decision of this transaction.
+    pub fn decides(&self, key: &Key, id: &OperationId) -> bool {
+        self.of_key(key).iter().any(|delta| delta.is_decision() && delta.id == *id)
+    }
+
+    /// Drops all writes.
+    pub fn only_decisions(mut self) -> Self {
+        self.0.retain(|_, deltas| {
+            deltas.retain(|delta| delta.is_decision());
+            !deltas.is_empty()
+        });
+        self
+    }
+
     /// The keys with deltas, in order.
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &Key> {
         self.0.keys()
@@ -80,9 +99,10 @@ impl VisibleDeltas {
         unfolded.map(|delta| delta.origin_ts).min()
     }
 
-    /// Counts the deltas of one key.
+    /// Counts the writes of one key. A decision does not count, because no request needs its fold.
     pub(crate) fn count_unfolded(&self, key: &Key, origins: &[Origin], into: &mut Unfolded) {
-        for delta in self.of_key(key).iter().filter(|delta| !is_folded(delta, origins)) {
+        let writes = self.of_key(key).iter().filter(is_write);
+        for delta in writes.filter(|delta| !is_folded(delta, origins)) {
             let (count, highest) = into.entry(delta.origin).or_insert((0, Timestamp::ZERO));
             *count += 1;
             *highest = delta.origin_ts.max(*highest);
@@ -96,6 +116,10 @@ pub(crate) fn is_folded(delta: &Delta, origins: &[Origin]) -> bool {
         .iter()
         .find(|origin| origin.node == delta.origin)
         .is_none_or(|origin| delta.origin_ts <= origin.folded)
+}
+
+fn is_write(delta: &&Arc<Delta>) -> bool {
+    !delta.is_decision()
 }
 
 /// The deltas of one origin.
@@ -163,7 +187,9 @@ impl Overlay {
             return false;
         }
         self.bytes += delta.size();
-        self.by_id.entry(delta.id).or_insert_with(|| Arc::clone(&delta));
+        if !delta.is_decision() {
+            self.by_id.entry(delta.id).or_insert_with(|| Arc::clone(&delta));
+        }
         let is_among_indexed = at < held.indexed;
         held.deltas.insert(at, delta);
         if is_among_indexed || held.deltas.len() - held.indexed > UNINDEXED_MAX {
@@ -254,10 +280,8 @@ impl Overlay {
             self.by_origin.keys().flat_map(move |origin| of_key.range(after(origin)))
         });
         let deltas = unindexed.chain(indexed.map(|(_, delta)| delta));
-        deltas
-            .filter(|delta| delta.id.birth >= birth && delta.key == *key)
-            .map(|delta| WriteTime::of_local_write(&delta.id))
-            .max()
+        let times = deltas.filter(|delta| delta.key == *key).map(|delta| delta.time());
+        times.filter(|time| time.time >= birth).max()
     }
 
     /// The origin timestamp of the first delta of an origin.
@@ -265,7 +289,7 @@ impl Overlay {
         Some(self.by_origin.get(&origin)?.deltas.front()?.origin_ts)
     }
 
-    /// The origin timestamp of an origin's first delta that has one of these keys.
+    /// The origin timestamp of an origin's first write that has one of these keys.
     pub fn first_with_key<'a>(
         &mut self,
         origin: NodeId,
@@ -274,22 +298,23 @@ impl Overlay {
         self.first_of(origin)?;
         self.index();
         let of_origin = || (origin, Timestamp::ZERO)..=(origin, Timestamp::MAX);
-        let firsts = keys.filter_map(|key| self.by_key.0.get(key)?.range(of_origin()).next());
-        firsts.map(|(_, delta)| delta.origin_ts).min()
+        let of_keys = keys.filter_map(|key| Some(self.by_key.0.get(key)?.range(of_origin())));
+        let firsts = of_keys.filter_map(|deltas| deltas.map(|(_, delta)| delta).find(is_write));
+        firsts.map(|delta| delta.origin_ts).min()
     }
 
-    /// The origin timestamp of an origin's first delta in a span.
+    /// The origin timestamp of an origin's first write in a span.
     pub fn first_in_span(&mut self, origin: NodeId, span: &KeySpan) -> Option<Timestamp> {
         self.first_of(origin)?;
         self.index();
         let end = span.end().map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.0.range::<[u8], _>((Bound::Included(span.start()), end)).next()?;
         // Behind a lock, the span may have many keys with deltas. The wanted delta is then at the front.
-        let mut deltas = self.by_origin.get(&origin)?.deltas.iter();
+        let mut deltas = self.by_origin.get(&origin)?.deltas.iter().filter(is_write);
         Some(deltas.find(|delta| span.contains(delta.key.as_bytes()))?.origin_ts)
     }
 
-    /// The origin timestamp of an origin's last delta in a span, among those in (`from`, `to`].
+    /// The origin timestamp of an origin's last write in a span, among those in (`from`, `to`].
     pub fn last_in_span(
         &mut self,
         origin: NodeId,
@@ -302,12 +327,12 @@ impl Overlay {
         let keys = self.by_key.0.range::<[u8], _>((Bound::Included(span.start()), end));
         if keys.clone().nth(VISITED_KEYS_MAX).is_some() {
             // With so many keys, the wanted delta is usually near the back.
-            let mut deltas = self.of_origin(origin, from, to);
+            let mut deltas = self.of_origin(origin, from, to).filter(is_write);
             return Some(deltas.rfind(|delta| span.contains(delta.key.as_bytes()))?.origin_ts);
         }
         let interval = || (origin, from.next())..=(origin, to);
-        let lasts = keys.filter_map(|(_, deltas)| deltas.range(interval()).next_back());
-        lasts.map(|(_, delta)| delta.origin_ts).max()
+        let of_keys = keys.map(|(_, deltas)| deltas.range(interval()).map(|(_, delta)| delta));
+        of_keys.filter_map(|mut deltas| deltas.rfind(is_write)).map(|delta| delta.origin_ts).max()
     }
 
     /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
@@ -322,7 +347,7 @@ impl Overlay {
         for (key, deltas) in keys {
             let deltas: Vec<_> = deltas
                 .values()
-                .filter(|delta| delta.origin_ts <= limit(delta.origin))
+                .filter(|delta| delta.usable_from() <= limit(delta.origin))
                 .cloned()
                 .collect();
             if !deltas.is_empty() {
@@ -331,7 +356,7 @@ impl Overlay {
         }
         for (origin, held) in &self.by_origin {
             for delta in held.unindexed().filter(|delta| span.contains(delta.key.as_bytes())) {
-                if delta.origin_ts <= limit(*origin) {
+                if delta.usable_from() <= limit(*origin) {
                     let of_key: &mut Vec<_> = visible.entry(delta.key.clone()).or_default();
                     let at = of_key.partition_point(|other| other.origin <= *origin);
                     of_key.insert(at, Arc::clone(delta));
@@ -373,6 +398,11 @@ impl Overlay {
     /// Whether there are no deltas.
     pub fn is_empty(&self) -> bool {
         self.by_origin.is_empty()
+    }
+
+    /// Whether there is a delta that is no decision.
+    pub fn has_writes(&self) -> bool {
+        self.by_origin.values().flat_map(|held| &held.deltas).any(|delta| is_write(&delta))
     }
 
     /// The approximate memory of the deltas, in bytes.

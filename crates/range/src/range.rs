@@ -319,7 +319,7 @@ impl Range {
     }
 
     /// Folds the segment's deltas above F into the base, in order. A segment that begins above F is skipped
-    /// entirely, because the deltas in the gap would be lost. The fold stops before the first delta of a locked key.
+    /// entirely, because the deltas in the gap would be lost. The fold stops before the first write to a locked key.
     fn apply_segment(
         &mut self,
         commit_ts: CommitTimestamp,
@@ -354,14 +354,19 @@ impl Range {
             if is_folded || delta.origin_ts > to {
                 continue;
             }
+            if delta.is_decision() {
+                self.fold_decision(&delta, staged)?;
+                continue;
+            }
             if self.locks.is_locked(delta.key.as_bytes()) {
                 to = folded.max(Timestamp(delta.origin_ts.0.saturating_sub(1)));
                 break;
             }
             // No origin accepts an operation that is invalid for the type. If one did, that must not stop
             // every replica.
-            let fits = delta.op.check(meta.value_type, OperationKind::Local).is_ok();
-            if fits && meta.span.contains(delta.key.as_bytes()) {
+            let fits = delta.op.check(self.meta.value_type, OperationKind::Local).is_ok();
+            if fits && self.meta.span.contains(delta.key.as_bytes()) {
+                staged.has_folded_write = true;
                 self.merge_context(commit_ts, FOLDED).fold(&delta, staged)?;
             }
         }

@@ -4,19 +4,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Op, State, Transient, Value, ValueType, repeated_removals};
+use latitude_probe::InjectedBug;
 use latitude_storage::{Column, Kind, Scan, Tier, View, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OperationId, OriginTimestamps, RangeId,
     Timestamp, WriteTime,
 };
 
-use crate::command::Sweep;
+use crate::command::{Condition, Sweep};
+use crate::decision::Decided;
 use crate::decoder::{Decoder, SMALL_WORK_BYTES_MAX};
 use crate::delta::Delta;
 use crate::expiry::Lifetime;
 use crate::extension::Extension;
 use crate::history::Rewind;
 use crate::id_rows::ReadIds;
+use crate::ids::IdTable;
 use crate::lives::Lives;
 use crate::merge::into_apply_error;
 use crate::meta::RangeMeta;
@@ -281,11 +284,42 @@ impl<'a> Reader<'a> {
 
     /// Whether the key has visible deltas that the snapshot has not folded.
     pub(crate) fn has_deltas(&self, key: &Key) -> bool {
-        self.unfolded_of(key).next().is_some()
+        self.deltas_of(key).next().is_some()
     }
 
-    fn unfolded_of(&self, key: &Key) -> impl Iterator<Item = &Arc<Delta>> + Clone {
+    fn deltas_of(&self, key: &Key) -> impl Iterator<Item = &Arc<Delta>> + Clone {
         self.visible.of_key(key).iter().filter(|delta| !is_folded(delta, &self.meta.origins))
+    }
+
+    /// The key's unfolded writes.
+    fn unfolded_of(&self, key: &Key) -> impl Iterator<Item = &Arc<Delta>> + Clone {
+        self.deltas_of(key).filter(|delta| !delta.is_decision())
+    }
+
+    /// The key's unfolded decisions.
+    pub fn decisions_of(&self, key: &Key) -> impl Iterator<Item = &Arc<Delta>> {
+        self.deltas_of(key).filter(|delta| delta.is_decision())
+    }
+
+    /// Adds the write of the transaction that has the key locked, if a decision says that it has committed. Returns the
+    /// snapshot with that write.
+    fn merge_decision(
+        &self,
+        key: &Key,
+        row: &mut Option<ValueRow>,
+    ) -> Result<Option<Staged<'a>>, ApplyError> {
+        // The earlier transactions of a busy key have finished, so their records need no read.
+        let changed = row.as_ref().map_or(Timestamp::ZERO, ValueRow::changed);
+        for delta in self.decisions_of(key).filter(|delta| delta.time().time > changed) {
+            let Some(mut decided) = Decided::new(delta, &self.meta, self.view)? else { continue };
+            if !InjectedBug::DecisionNotInherited.is_on() {
+                decided.row.deps.join(&delta.deps);
+                decided.row.deps.seen.advance(delta.origin.decisions(), delta.usable_from());
+            }
+            *row = Some(decided.row);
+            return Ok(Some(decided.staged));
+        }
+        Ok(None)
     }
 
     /// The key's row as the reader sees it: rewound, with its deltas, and hidden if it is due.
@@ -299,8 +333,10 @@ impl<'a> Reader<'a> {
         {
             row = rewind.row(key, current, |row| self.decode(row))?;
         }
+        let decided = self.merge_decision(key, &mut row)?;
+        let ids = ReadIds { decided: decided.as_ref(), ..self.ids_of(key) };
         let changed = row.as_ref().map(ValueRow::changed);
-        let mut row = self.merge_deltas(key, row)?;
+        let mut row = self.merge_deltas(key, row, &ids)?;
         // A delta may have replaced the version, in which a finished row keeps its last change.
         if let Some((row, changed)) = row.as_mut().zip(changed)
             && row.changed() != changed
@@ -316,23 +352,28 @@ impl<'a> Reader<'a> {
         Ok(row)
     }
 
+    fn ids_of<'k>(&'k self, key: &'k Key) -> ReadIds<'k> {
+        ReadIds { view: self.view, decided: None, keyspace: self.meta.keyspace, key }
+    }
+
     /// Merges the key's deltas into its row of the base. The result depends on the deltas and on their
     /// dependencies.
     fn merge_deltas(
         &self,
         key: &Key,
         row: Option<ValueRow>,
+        ids: &ReadIds<'_>,
     ) -> Result<Option<ValueRow>, ApplyError> {
         self.charge_deltas(key)?;
         let deltas = self.unfolded_of(key);
         // A reader that hides by its clock is ahead of a range that has not applied an entry since the upgrade.
         let has_lives = self.meta.rules.has_lives || self.now > Timestamp::ZERO;
         if has_lives && self.meta.value_type != ValueType::Register {
-            return self.merge_into_lives(key, row);
+            return self.merge_into_lives(key, row, ids);
         }
         let is_touch = |delta: &&Arc<Delta>| matches!(delta.op, Op::Touch(_));
         let mut row =
-            self.merge_writes(key, row, deltas.clone().filter(|delta| !is_touch(delta)))?;
+            self.merge_writes(row, ids, deltas.clone().filter(|delta| !is_touch(delta)))?;
         for delta in deltas.filter(is_touch) {
             if let Some(mut touched) = delta.touch(row.as_ref(), self.meta.gc_commit_ts.time) {
                 self.depend_on(delta, &mut touched.deps);
@@ -352,6 +393,7 @@ impl<'a> Reader<'a> {
         &self,
         key: &Key,
         mut row: Option<ValueRow>,
+        stored: &ReadIds<'_>,
     ) -> Result<Option<ValueRow>, ApplyError> {
         let Some(first) = self.unfolded_of(key).next() else { return Ok(row) };
         let mut lives = Lives::take(row.as_mut())?;
@@ -363,8 +405,7 @@ impl<'a> Reader<'a> {
             extensions: Vec::new(),
             deps: Dependencies::default(),
         });
-        let stored = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
-        let mut ids = Transient::new(&stored);
+        let mut ids = Transient::new(stored);
         for delta in self.unfolded_of(key) {
             row.deps.join(&delta.deps);
             self.depend_on(delta, &mut row.deps);
@@ -378,8 +419,8 @@ impl<'a> Reader<'a> {
     /// Merges deltas other than touches into a row.
     fn merge_writes<'d>(
         &self,
-        key: &Key,
         mut row: Option<ValueRow>,
+        ids: &ReadIds<'_>,
         deltas: impl Iterator<Item = &'d Arc<Delta>>,
     ) -> Result<Option<ValueRow>, ApplyError> {
         let mut deltas = deltas.peekable();
@@ -400,9 +441,8 @@ impl<'a> Reader<'a> {
             lifetime = lifetime.merge(self.meta.value_type, delta.time(), delta.ttl_ms());
             delta.write()
         });
-        let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
         let state =
-            base.with_deltas(self.meta.value_type, &ids, writes).map_err(into_apply_error)?;
+            base.with_deltas(self.meta.value_type, ids, writes).map_err(into_apply_error)?;
         let version = state.version.unwrap_or(otherwise);
         // A register shows nothing of an overwritten value, so its reader needs none of that value's causes. A node
         // that lacks them could otherwise not read its own write.
@@ -433,7 +473,12 @@ impl<'a> Reader<'a> {
         if foreign.iter().all(|write| write.removed_ids.is_empty()) {
             return Ok(Vec::new());
         }
-        let base = self.stored_shared(key)?;
+        let mut decided = None;
+        self.merge_decision(key, &mut decided)?;
+        let base = match decided {
+            Some(row) => Some(Arc::new(row)),
+            None => self.stored_shared(key)?,
+        };
         let with_hidden = base.as_deref().map(ValueRow::state_with_hidden).transpose()?.flatten();
         let shown = base.as_ref().map_or(&[][..], |row| row.content.elements());
         let elements = with_hidden.as_ref().map_or(shown, State::elements);
@@ -447,8 +492,7 @@ impl<'a> Reader<'a> {
             let row = self.stored(key)?;
             return Ok(row.is_some_and(|row| row.version == WriteTime::of_local_write(id)));
         }
-        let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
-        Ok(ids.status(id)?.is_some())
+        Ok(self.ids_of(key).status(id)?.is_some())
     }
 
     /// Whether the base shows that another request has written this key with the client id of a local write.
@@ -473,6 +517,27 @@ impl<'a> Reader<'a> {
     /// Whether the base has data under the id of a local write which its operation would not have written.
     pub fn contradicts(&self, key: &Key, id: &OperationId, op: &Op) -> Result<bool, ApplyError> {
         Ok(self.stored(key)?.is_some_and(|row| row.into_state().contradicts(id, op)))
+    }
+
+    /// The row which proves that no attempt of a transaction has committed, or ever will: it is later than the condition,
+    /// and the range has not voted before it.
+    pub fn refuting_row(
+        &self,
+        condition: &Condition,
+        (id, fingerprint): (&OperationId, Option<u64>),
+    ) -> Result<Option<ValueRow>, ApplyError> {
+        let (range, mut ids) = (self.meta.id, IdTable::default());
+        if let Some(row) = self.view.get(Column::Base, &key::local::id_window(range, id.client))? {
+            ids.load(id.client, &row)?;
+        }
+        let has_voted = ids.outcome(id, fingerprint, self.meta.last_commit_ts.time).is_some()
+            || self.view.get(Column::Base, &key::local::record(range, id))?.is_some();
+        if has_voted && !InjectedBug::RefusalIgnoresVote.is_on()
+            || !self.meta.span.contains(condition.key.as_bytes())
+        {
+            return Ok(None);
+        }
+        Ok(self.stored(&condition.key)?.filter(|row| condition.expected.is_outdated(row)))
     }
 
     /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least

@@ -114,7 +114,7 @@ impl Record {
     }
 
     /// Its approximate size in bytes. It omits the dependencies, so it is the same on every replica.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         let all = self.attempt.keys.iter().map(|(_, key)| key);
         let keys = all.chain(self.locked_keys().map(|(key, _)| key));
         let data = |write: &TransactionWrite| {

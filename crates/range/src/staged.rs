@@ -38,6 +38,7 @@ pub struct Staged<'a> {
     littered: Option<(Key, Key)>,
     garbage_rows: u64,
     pub(crate) ttl_writes: u64,
+    pub(crate) has_folded_write: bool,
     released: Vec<Vec<u8>>,
     /// The expiry hints to write, with their values, and to delete, in order. They are not part of the base.
     hints: Vec<(Vec<u8>, Option<&'static [u8]>)>,
@@ -65,6 +66,7 @@ impl<'a> Staged<'a> {
             littered: None,
             garbage_rows: 0,
             ttl_writes: 0,
+            has_folded_write: false,
             released: Vec::new(),
             hints: Vec::new(),
             first_hint: None,
@@ -154,6 +156,11 @@ impl<'a> Staged<'a> {
     /// The number of rows written with an expiry.
     pub fn ttl_writes(&self) -> u64 {
         self.ttl_writes
+    }
+
+    /// Whether a local write was folded.
+    pub fn has_folded_write(&self) -> bool {
+        self.has_folded_write
     }
 
     /// The earliest expiry among the hints written.

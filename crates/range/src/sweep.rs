@@ -225,7 +225,8 @@ impl SweepPlan {
         }
         let left = &value.deps.seen.by_node;
         self.rows_left += u64::from(!left.is_empty());
-        left.iter().for_each(|(node, origin_ts)| self.remaining.add_seen(*node, *origin_ts));
+        left.iter()
+            .for_each(|(node, origin_ts)| self.remaining.add_seen(node.origin(), *origin_ts));
         Ok(())
     }
 }

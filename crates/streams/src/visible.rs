@@ -89,11 +89,14 @@ impl Visible {
     ///
     /// - `own`: this node, whose stream advances through [`Visible::advance_own`].
     /// - `logs_met`: whether every replica here has the log entries in these dependencies.
+    /// - `is_finished`: whether they have finished a coordinator's transactions from before a time. A dependency on its
+    ///   decisions then needs no stream.
     pub fn advance(
         &mut self,
         own: NodeId,
         watermarks: &Watermarks,
         mut logs_met: impl FnMut(&Dependencies) -> bool,
+        is_finished: impl Fn(NodeId, Timestamp) -> bool,
     ) -> bool {
         // Computed once for all deltas, because there may be many deltas and many ranges.
         let (least, unsealed) = (watermarks.all_least(), watermarks.unsealed());
@@ -107,14 +110,19 @@ impl Visible {
                     if origin_ts > held {
                         break;
                     }
-                    let seen_is_visible = self.deps_visible(
-                        origin,
-                        origin_ts,
-                        &delta.deps.seen,
-                        &unsealed,
-                        watermarks,
-                    );
-                    if !seen_is_visible || !logs_met(&delta.deps) {
+                    let is_visible = |seen: &OriginTimestamps| {
+                        self.deps_visible(origin, origin_ts, seen, &unsealed, watermarks)
+                    };
+                    let is_decided = |(coordinator, time)| {
+                        is_visible(&OriginTimestamps::only(coordinator, time))
+                            || is_finished(coordinator, time)
+                    };
+                    // The logs come before the decisions, because they bring the records.
+                    let Waiting { deps, .. } = delta;
+                    if !(is_visible(&deps.seen)
+                        && logs_met(deps)
+                        && deps.seen.decisions().all(is_decided))
+                    {
                         up_to = Timestamp(origin_ts.0 - 1);
                         break;
                     }
@@ -238,13 +246,24 @@ mod tests {
     }
 
     #[test]
+    fn a_dependency_on_a_decision_is_met_by_its_stream_or_by_the_finish() {
+        for (held, is_finished, expected) in [(5, false, 19), (5, true, 30), (10, false, 30)] {
+            let mut visible = Visible::default();
+            visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X.decisions(), 10)]));
+            let watermarks = watermarks(&[(1, X, held), (1, Y, 30)]);
+            visible.advance(HERE, &watermarks, |_| true, |_, _| is_finished);
+            assert_eq!(visible.of(Y), Timestamp(expected));
+        }
+    }
+
+    #[test]
     fn a_delta_is_visible_once_its_dependencies_are() {
         let mut visible = Visible::default();
         visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X, 10)]));
-        visible.advance(HERE, &watermarks(&[(1, X, 5), (1, Y, 30)]), |_| true);
+        visible.advance(HERE, &watermarks(&[(1, X, 5), (1, Y, 30)]), |_| true, |_, _| true);
         assert_eq!((visible.of(X), visible.of(Y)), (Timestamp(5), Timestamp(19)));
         // X's stream arrives: both advance, Y because of X.
-        visible.advance(HERE, &watermarks(&[(1, X, 12), (1, Y, 30)]), |_| true);
+        visible.advance(HERE, &watermarks(&[(1, X, 12), (1, Y, 30)]), |_| true, |_, _| true);
         assert_eq!((visible.of(X), visible.of(Y)), (Timestamp(12), Timestamp(30)));
     }
 
@@ -255,9 +274,9 @@ mod tests {
         after.add_log(RangeId(1), Epoch(1), CommitTimestamp { time: Timestamp(50), node: X });
         visible.hold(RangeId(1), Y, Timestamp(60), after);
         let watermarks = watermarks(&[(1, Y, 70)]);
-        visible.advance(HERE, &watermarks, |deps| deps.log.is_empty());
+        visible.advance(HERE, &watermarks, |deps| deps.log.is_empty(), |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(59));
-        assert!(visible.advance(HERE, &watermarks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true, |_, _| true));
         assert_eq!(visible.of(Y), Timestamp(70));
         assert_eq!(visible.blocked().count(), 0);
     }
@@ -267,7 +286,7 @@ mod tests {
     fn b13_one_number_for_all_ranges_served_here() {
         let mut visible = Visible::default();
         visible.hold(RangeId(1), Y, Timestamp(85), deps(&[]));
-        visible.advance(HERE, &watermarks(&[(1, Y, 85), (2, Y, 80)]), |_| true);
+        visible.advance(HERE, &watermarks(&[(1, Y, 85), (2, Y, 80)]), |_| true, |_, _| true);
         assert_eq!(
             visible.of(Y),
             Timestamp(80),
@@ -282,7 +301,7 @@ mod tests {
         let mut visible = Visible::default();
         let (first, late) = (RangeId(1), RangeId(2));
         let mut watermarks = watermarks(&[(1, Y, 100)]);
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         watermarks.folded(late, Y, Timestamp(50));
         let seen = deps(&[(Y, 80)]).seen;
         let unreadable =
@@ -306,7 +325,7 @@ mod tests {
         let (mut visible, old, new) = (Visible::default(), RangeId(1), RangeId(2));
         let mut watermarks = watermarks(&[(1, Y, 100), (2, Y, 50)]);
         watermarks.let_pass(new, Y, Timestamp(80));
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(80));
         let seen = deps(&[(Y, 80)]).seen;
         let is_readable = |range| visible.unreadable(HERE, range, &seen, &watermarks).is_none();
@@ -319,10 +338,10 @@ mod tests {
         visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X, 10)]));
         let watermarks = watermarks(&[(1, X, 5), (1, Y, 30)]);
         visible.folded(RangeId(2), Y, Timestamp(25));
-        assert!(visible.advance(HERE, &watermarks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true, |_, _| true));
         assert_eq!(visible.of(Y), Timestamp(19));
         visible.folded(RangeId(1), Y, Timestamp(25));
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(30));
     }
 
@@ -335,11 +354,11 @@ mod tests {
         visible.hold(dropped, Y, Timestamp(20), deps(&[(X, 10)]));
         visible.hold(rest, Y, Timestamp(25), deps(&[(X, 4)]));
         let mut watermarks = watermarks(&[(1, X, 5), (1, Y, 30), (2, X, 5), (2, Y, 30)]);
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(19));
         watermarks.forget(dropped);
         visible.forget(dropped);
-        assert!(visible.advance(HERE, &watermarks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true, |_, _| true));
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
@@ -351,11 +370,11 @@ mod tests {
         visible.hold(left, Y, Timestamp(20), deps(&[(X, 10)]));
         visible.hold(other, Y, Timestamp(25), deps(&[(X, 4)]));
         let mut watermarks = watermarks(&[(1, X, 5), (1, Y, 20), (2, X, 5), (2, Y, 30)]);
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(19));
         watermarks.retain_origins(left, |origin| origin != Y);
         visible.retain_origins(left, |origin| origin != Y);
-        assert!(visible.advance(HERE, &watermarks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true, |_, _| true));
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
@@ -366,7 +385,7 @@ mod tests {
         let (sealed, other) = (RangeId(1), RangeId(2));
         let mut watermarks = watermarks(&[(1, X, 10), (2, X, 20), (1, Y, 50)]);
         watermarks.seal(sealed, X, true);
-        visible.advance(HERE, &watermarks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true, |_, _| true);
         let seen = deps(&[(X, 30)]).seen;
         let unmet = Some(MissingDependency { origin: X, up_to: Timestamp(30) });
         let unreadable =
@@ -383,7 +402,7 @@ mod tests {
         );
         let mut follower = visible.clone();
         follower.hold(sealed, Y, Timestamp(40), deps(&[(X, 30)]));
-        follower.advance(HERE, &watermarks, |_| true);
+        follower.advance(HERE, &watermarks, |_| true, |_, _| true);
         assert_eq!(follower.of(Y), Timestamp(50), "nothing of X can be missing");
         watermarks.folded(sealed, X, Timestamp(25));
         watermarks.seal(sealed, X, false);
@@ -395,7 +414,7 @@ mod tests {
     fn an_origin_of_no_range_here_is_not_waited_for() {
         let mut visible = Visible::default();
         visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(NodeId(7), 15)]));
-        visible.advance(HERE, &watermarks(&[(1, Y, 30)]), |_| true);
+        visible.advance(HERE, &watermarks(&[(1, Y, 30)]), |_| true, |_, _| true);
         assert_eq!(visible.of(Y), Timestamp(30));
     }
 
@@ -432,7 +451,7 @@ mod tests {
                     }
                 }
                 watermarks.advance(RangeId(1), origin, from, to);
-                visible.advance(HERE, &watermarks, |_| true);
+                visible.advance(HERE, &watermarks, |_| true, |_, _| true);
                 for (of, at, deps) in &writes {
                     if *at <= visible.of(*of) {
                         prop_assert!(visible.unmet(&deps.seen, watermarks.origins()).next().is_none());

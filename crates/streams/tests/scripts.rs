@@ -324,9 +324,12 @@ impl Node {
         let Self { frontier, watermarks, visible, logs, printed_v, .. } = self;
         visible.advance_own(here, frontier.durable());
         let applied = |range| logs.get(&range).copied().unwrap_or_default();
-        visible.advance(here, watermarks, |deps| {
-            deps.log.iter().all(|entry| entry.commit_ts.time <= applied(entry.range))
-        });
+        visible.advance(
+            here,
+            watermarks,
+            |deps| deps.log.iter().all(|entry| entry.commit_ts.time <= applied(entry.range)),
+            |_, _| true,
+        );
         for origin in watermarks.origins() {
             let now = visible.of(origin);
             if printed_v.insert(origin, now).unwrap_or_default() == now {

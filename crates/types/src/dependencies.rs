@@ -10,6 +10,7 @@
 //! The result of [`Dependencies::join`] includes every dependency of both arguments. [`Dependencies::limit`] keeps a set
 //! small however many ranges a session uses: a floor may overstate the dependencies, but never understates them.
 
+mod decisions;
 mod floors;
 mod stored;
 
@@ -38,6 +39,13 @@ pub struct OriginTimestamps {
 }
 
 impl OriginTimestamps {
+    /// One origin timestamp of one origin.
+    pub fn only(node: NodeId, origin_ts: Timestamp) -> Self {
+        let mut only = Self::default();
+        only.advance(node, origin_ts);
+        only
+    }
+
     /// The origin timestamp in this origin's stream.
     pub fn of(&self, node: NodeId) -> Timestamp {
         match self.by_node.binary_search_by_key(&node, |(node, _)| *node) {
@@ -73,7 +81,7 @@ impl OriginTimestamps {
     /// list.
     pub fn drop_up_to(&mut self, stable: &Self) -> bool {
         let before = (self.by_node.len(), self.floor);
-        self.by_node.retain(|(node, origin_ts)| *origin_ts > stable.of(*node));
+        self.by_node.retain(|(node, time)| *time > stable.of(*node).max(stable.of(node.origin())));
         if self.floor <= stable.floor {
             self.floor = Timestamp::ZERO;
         }
@@ -108,7 +116,7 @@ impl LogDependency {
 /// The causal dependencies of an operation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Dependencies {
-    /// Local writes.
+    /// Local writes, and the [decisions](NodeId::decisions) of transactions.
     pub seen: OriginTimestamps,
     /// The exact log dependencies, sorted by range.
     pub log: Vec<LogDependency>,

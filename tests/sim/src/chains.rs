@@ -86,6 +86,29 @@ fn chain_name(chain: usize) -> String {
     format!("{chain:04}")
 }
 
+/// The same write in a transaction with a condition in another keyspace. Between regions, it replies before its Finish.
+fn across_ranges(write: Operation) -> Operation {
+    use wire::transact_write::Operation as Write;
+    let operation = Some(match write {
+        Operation::SetAdd(add) => Write::SetAdd(add),
+        Operation::MapPut(put) => Write::MapPut(put),
+        Operation::CounterAdd(add) => Write::CounterAdd(add),
+        Operation::Put(put) => Write::Put(put),
+        other => unreachable!("{other:?} is no step of a chain"),
+    });
+    let write = Some(wire::TransactWrite { ttl_ms: None, operation });
+    let expected = Some(wire::condition::Expected::Exists(false));
+    let condition = Some(wire::Condition { key: "beside the chains".into(), expected });
+    Operation::Commit(wire::Commit {
+        conditions: vec![wire::CommitCondition {
+            keyspace: "default".into(),
+            condition,
+            ..Default::default()
+        }],
+        writes: vec![wire::CommitWrite { write, ..Default::default() }],
+    })
+}
+
 impl Chains {
     pub(crate) fn new(shape: Shape, nodes: Vec<u32>, lagging: u32) -> Self {
         Self {
@@ -213,7 +236,10 @@ impl Actor<'_> {
             self.pause(10..80).await;
             let (node, level) = (self.node(0.05), self.one_of(levels));
             shared.chains.borrow_mut()[chain].sent = step + 1;
-            let command = shared.command(level, shared.write_of(chain, step), token.clone());
+            let write = shared.write_of(chain, step);
+            let commits = level == Level::Strict && step % 2 == 1;
+            let write = if commits { across_ranges(write) } else { write };
+            let command = shared.command(level, write, token.clone());
             let reply = self.send(node, command).await;
             let outcome = reply.as_ref().map(drop);
             self.host.log(&format!("chain {chain}, step {step}, {level} at n{node}: {outcome:?}"));

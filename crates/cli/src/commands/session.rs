@@ -123,9 +123,13 @@ fn session_text(token: &Token) -> String {
         add_line("log, keyspace", format!("{keyspace} {}", stamp(*floor)));
     }
     add_line("log, others", stamp(deps.floors.common()));
-    for (label, positions) in
-        [("seen", &deps.seen), ("own writes", token.own()), ("read", token.read())]
-    {
+    let (seen, commits) = writes_and_commits(&deps.seen);
+    for (label, positions) in [
+        ("seen", &seen),
+        ("commits", &commits),
+        ("own writes", token.own()),
+        ("read", token.read()),
+    ] {
         for (node, position) in &positions.by_node {
             add_line(label, format!("{node} {}", time(*position)));
         }
@@ -135,9 +139,17 @@ fn session_text(token: &Token) -> String {
     block
 }
 
+/// Separates the local writes from the transactions that were acknowledged before their Finish.
+fn writes_and_commits(seen: &OriginTimestamps) -> (OriginTimestamps, OriginTimestamps) {
+    let mut writes = seen.clone();
+    writes.by_node.retain(|(node, _)| node.origin() == *node);
+    (writes, OriginTimestamps { by_node: seen.decisions().collect(), floor: Timestamp::ZERO })
+}
+
 /// A token as JSON.
 fn session_json(token: &Token) -> Json {
     let deps = token.deps();
+    let (seen, commits) = writes_and_commits(&deps.seen);
     let log: Vec<_> = deps
         .log
         .iter()
@@ -157,7 +169,8 @@ fn session_json(token: &Token) -> Json {
         "log": log,
         "log_keyspaces": floors,
         "log_others": stamp_json(deps.floors.common()),
-        "seen": positions_json(&deps.seen),
+        "seen": positions_json(&seen),
+        "commits": positions_json(&commits),
         "own_writes": positions_json(token.own()),
         "read_unfolded": positions_json(token.read()),
     })

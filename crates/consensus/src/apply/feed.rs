@@ -182,7 +182,7 @@ impl ChangeBuffers {
     pub(crate) fn open(&self, meta: Arc<RangeMeta>) -> Feed {
         self.feed(meta.id, |feed| {
             let is_current = feed.state.lock().buffer.to() == meta.last_commit_ts.time;
-            feed.publish(meta, is_current.then(Vec::new));
+            feed.publish(meta, is_current.then(Vec::new), true);
             feed.clone()
         })
     }
@@ -345,10 +345,19 @@ impl Feed {
 
     /// Publishes the changes that led to this metadata, or `None` if they are unknown. Call it once they are
     /// readable in the base, and before the applied position is published.
-    pub(crate) fn publish(&self, meta: Arc<RangeMeta>, changes: Option<Vec<Arc<Change>>>) {
+    pub(crate) fn publish(
+        &self,
+        meta: Arc<RangeMeta>,
+        changes: Option<Vec<Arc<Change>>>,
+        may_have_folded: bool,
+    ) {
         let to = meta.last_commit_ts.time;
         let mut state = self.state.lock();
-        if state.meta.as_ref().is_none_or(|before| before.origins != meta.origins) {
+        if state
+            .meta
+            .as_ref()
+            .is_none_or(|before| may_have_folded && before.origins != meta.origins)
+        {
             state.last_fold = to;
         }
         let is_same_span = state.meta.as_ref().is_some_and(|before| before.epoch == meta.epoch);

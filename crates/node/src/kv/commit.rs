@@ -6,7 +6,8 @@
 //!                        └─ a failure ─▶ Ask ─────┘
 //! ```
 //!
-//! The node that receives the request is its [`coordinator`], and stores nothing. Any node can [`settle`] a
+//! The node that receives the request is its [`coordinator`]. It first checks its other transactions for [`rivals`].
+//! Between regions, an [`early_reply`] does not wait for the Finish. Any node can [`settle`] a
 //! transaction. The [`monitor`] decides when, or at a contended key [`overdue`] does. The coordinator and a settling node
 //! use a [`round`] for each step, whose [`delivery`] finds the leaders, if necessary through a [`relay`]. Each leader
 //! serves the step as a [`participant`].
@@ -15,6 +16,7 @@ mod coordinator;
 mod decision;
 mod delivery;
 mod early_finish;
+mod early_reply;
 pub(crate) mod message;
 pub(super) mod monitor;
 pub(super) mod overdue;
@@ -22,6 +24,7 @@ mod part;
 mod participant;
 mod relay;
 pub(crate) mod request;
+mod rivals;
 mod round;
 pub(super) mod settle;
 pub(super) mod walk;
@@ -36,6 +39,7 @@ use parking_lot::Mutex;
 pub(crate) struct Transactions {
     /// The attempts that it coordinates.
     running: Counts,
+    rivals: rivals::Rivals,
     /// The steps that it sends to a node that answers no pings, or for which it finds no leader.
     stalled: Counts,
     /// The holders of locks whose coordinators it has just asked.

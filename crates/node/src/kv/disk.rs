@@ -124,11 +124,20 @@ impl Serving<'_> {
     }
 
     /// Takes a snapshot of the part of the base that the request reads.
-    pub(crate) fn base<'p>(&'p self, Pass { tier, decoder }: Pass<'p>) -> Base<'p> {
+    pub(crate) fn base<'p>(&'p self, pass: Pass<'p>) -> Base<'p> {
         let key: Option<&Key> = match &self.request.operation {
             Operation::Get { key } | Operation::Write { key, transaction: None, .. } => Some(key),
             Operation::Write { .. } | Operation::GetMany { .. } | Operation::Scan(_) => None,
         };
+        self.base_of(key, pass)
+    }
+
+    /// Takes a snapshot of the whole base.
+    pub(crate) fn whole_base<'p>(&'p self, pass: Pass<'p>) -> Base<'p> {
+        self.base_of(None, pass)
+    }
+
+    fn base_of<'p>(&'p self, key: Option<&Key>, Pass { tier, decoder }: Pass<'p>) -> Base<'p> {
         let base = self.handle.group.base(key).decoding(decoder);
         if tier == Tier::Cache { base } else { base.in_tier(tier) }
     }

@@ -203,7 +203,7 @@ impl Serving<'_> {
                 SessionEffect::Causal => observed.add_to(session),
                 SessionEffect::Eventual => {
                     session.observe_clock(observed.clock());
-                    session.observe_commit_ts(observed.stamps);
+                    session.observe_commit_ts(observed.stamps.max(observed.deps.decided_by()));
                 }
             }
         }

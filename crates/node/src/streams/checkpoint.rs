@@ -366,7 +366,8 @@ impl Streams {
     /// Returns a stable timestamp for each origin that `seen` lists. Unlike [`Self::all_stable`], it visits no peers.
     pub(crate) fn stable_among(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut stable = OriginTimestamps::default();
-        for (origin, _) in &seen.by_node {
+        for (listed, _) in &seen.by_node {
+            let origin = &listed.origin();
             let State { checkpoint, visible, .. } = &*self.state();
             let up_to = match checkpoint.counted().map(|mut nodes| nodes.next()) {
                 _ if *origin != self.inner.node => checkpoint.stable.of(*origin),

@@ -9,7 +9,7 @@ use latitude_directory::{Directory, RangeRecord};
 use latitude_range::Origin;
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan};
 
-use super::Streams;
+use super::{Streams, unfinished};
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 
@@ -114,7 +114,10 @@ impl Streams {
             return;
         }
         let logs = Logs::here(replicas);
-        self.advance(|deps| logs.are_met(deps));
+        // A range with a record is never quiet.
+        let is_finished =
+            |coordinator, time| unfinished(&replicas.awake(), coordinator, time).is_none();
+        self.advance(|deps| logs.are_met(deps), is_finished);
     }
 }
 

@@ -172,7 +172,7 @@ mod tests {
         }
         let streams = streams(&engine);
         streams.open_range(OLD, &origins(OLD, &[(HERE, 0), (OTHER, 60)]), true);
-        streams.advance(|_| true);
+        streams.advance(|_| true, |_, _| true);
         streams.state().checkpoint.persisted.advance(OTHER, Timestamp(reported));
         streams.set_members(NEW, 0, [HERE, OTHER]);
         streams.open_range(NEW, &origins(NEW, admitted), true);

@@ -102,9 +102,9 @@ mod tests {
     #[tokio::test]
     async fn a_delta_of_a_newcomer_is_held_and_waits_for_its_admission() {
         let streams = with_early_delta();
-        streams.advance(|deps| deps.log.is_empty());
+        streams.advance(|deps| deps.log.is_empty(), |_, _| true);
         assert_eq!(streams.state().visible.of(NEW), Timestamp(59));
-        streams.advance(|_| true);
+        streams.advance(|_| true, |_, _| true);
         assert_eq!(streams.state().visible.of(NEW), Timestamp(60));
     }
 

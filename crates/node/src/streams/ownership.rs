@@ -64,7 +64,11 @@ impl Unclaimed {
         self.0.get(&keyspace).map(|keys| keys.range::<[u8], _>(bounds)).into_iter().flatten()
     }
 
-    /// The origin timestamp of an origin's last delta in a span.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Delta>> {
+        self.0.values().flat_map(BTreeMap::values).flatten()
+    }
+
+    /// The origin timestamp of an origin's last write in a span.
     pub(super) fn last_of(
         &self,
         origin: NodeId,
@@ -72,7 +76,8 @@ impl Unclaimed {
         span: &KeySpan,
     ) -> Option<Timestamp> {
         let deltas = self.in_span(keyspace, span).flat_map(|(_, deltas)| deltas);
-        deltas.filter(|delta| delta.origin == origin).map(|delta| delta.origin_ts).max()
+        let writes = deltas.filter(|delta| delta.origin == origin && !delta.is_decision());
+        writes.map(|delta| delta.origin_ts).max()
     }
 
     pub(super) fn is_empty(&self) -> bool {

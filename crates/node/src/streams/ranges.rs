@@ -76,6 +76,7 @@ impl Streams {
             folded,
             row_index,
             last_write,
+            last_decision,
             removed,
             keys,
             ..
@@ -103,7 +104,7 @@ impl Streams {
             overlay.insert(delta);
         }
         // This node's future writes in the range are above its last write in any range.
-        row_index.expect(here, range, last_write.next());
+        row_index.expect(here, range, (*last_write).max(*last_decision).next());
         folded.remove(&range);
         state.grown.insert(range);
         self.fold(state, range, origins);

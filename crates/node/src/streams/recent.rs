@@ -40,7 +40,11 @@ impl Streams {
             let (_, row) = row.ok()?;
             let (keyspace, key) = Delta::key_of(&row).ok()?;
             if wanted.at(keyspace, key).is_some() {
-                deltas.push(Arc::new(Delta::decode(&row).ok()?));
+                let delta = Delta::decode(&row).ok()?;
+                if delta.usable_from() > to {
+                    return Some((deltas, Timestamp(delta.origin_ts.0 - 1)));
+                }
+                deltas.push(Arc::new(delta));
             }
         }
         Some((deltas, to))

@@ -247,7 +247,7 @@ impl Streams {
         let idle = if self.state().is_active() { IDLE.0 } else { IDLE.1 };
         let deadline = Instant::now() + idle;
         loop {
-            if self.state().frontier_of_writes() > sent {
+            if self.state().frontier_of_deltas() > sent {
                 self.gather(gather, batch).await;
                 let nudge = self.answer_nudge(from);
                 return (self.state().frontier.durable(), nudge);
@@ -477,6 +477,11 @@ impl State {
     /// Returns D, capped at this node's last write.
     pub(super) fn frontier_of_writes(&self) -> Timestamp {
         self.last_write.min(self.frontier.durable())
+    }
+
+    /// Returns D, capped at this node's last write or decision.
+    fn frontier_of_deltas(&self) -> Timestamp {
+        self.last_write.max(self.last_decision).min(self.frontier.durable())
     }
 }
 

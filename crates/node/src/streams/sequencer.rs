@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use latitude_clock::ClockError;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
+use latitude_range::{Delta, Op, Origin, OriginState, Overlay, Refusal};
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Error, Key, KeyspaceId, Level, OperationId, RangeId, Reason,
@@ -60,8 +60,11 @@ pub(super) struct Queued {
     reply: oneshot::Sender<Result<(), Error>>,
 }
 
+/// Resolves once a queued delta is durable.
+pub(super) type Written = oneshot::Receiver<Result<(), Error>>;
+
 enum Attempt {
-    Queued(Timestamp, oneshot::Receiver<Result<(), Error>>),
+    Queued(Timestamp, Written),
     Known(Arc<Delta>),
     /// The clock's persisted bound must be raised first.
     AtBound,
@@ -126,17 +129,7 @@ impl Streams {
     /// Checks for a retry, assigns the origin timestamp and queues the delta, all in one critical section.
     fn attempt(&self, draft: &Draft) -> Result<Attempt, Error> {
         let mut state = self.state();
-        if state
-            .keys
-            .get(&draft.range)
-            .is_some_and(|(_, span)| !span.contains(draft.key.as_bytes()))
-        {
-            return Err(Refusal::Moved.into_error());
-        }
-        let State { overlays, frontier, queue, active, last_write, folded, .. } = &mut *state;
-        let node_bytes = overlays.bytes();
-        let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
-        let overlay = overlays.get_mut(&draft.range).ok_or_else(gone)?;
+        let overlay = state.overlay_with(draft.range, &draft.key)?;
         if let Some(known) = overlay.of_id(&draft.id) {
             // The other fields depend on the session or on the origin's state, so they can differ in a retry.
             // So does the value that a touch carries.
@@ -150,28 +143,54 @@ impl Streams {
         if overlay.has_rival(&draft.id) {
             return Err(Refusal::IdReused.into_error());
         }
+        self.check_accepts(&state, draft.range, draft.admitted)?;
+        let origin_ts = match self.inner.clock.hybrid().now() {
+            // After the id expires, another copy may already be folded and its id swept. This copy would then
+            // apply twice.
+            Ok(origin_ts) if origin_ts > draft.id.expires_at() => {
+                return Err(Refusal::IdExpired.into_error());
+            }
+            Ok(origin_ts) if state.frontier.assign(origin_ts) => origin_ts,
+            // The clock never repeats a timestamp. Even if it did, the frontier would not assign one twice.
+            Ok(_) | Err(ClockError::BeyondBound { .. }) => return Ok(Attempt::AtBound),
+            Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
+        };
+        if InjectedBug::PublishedEarly.is_on() {
+            state.frontier.synced(origin_ts);
+        }
+        state.last_write = origin_ts;
+        let written = self.enqueue(&mut state, draft.clone().at(self.inner.node, origin_ts));
+        Ok(Attempt::Queued(origin_ts, written))
+    }
+
+    /// Checks that this node is an active origin of a range, and has room for another delta.
+    pub(super) fn check_accepts(
+        &self,
+        state: &State,
+        range: RangeId,
+        admitted: CommitTimestamp,
+    ) -> Result<(), Error> {
         // Check for a seal under the lock that also fixes the timestamp at which this node stopped (INV-5).
-        let own = folded.get(&draft.range).and_then(|origins| {
+        let own = state.folded.get(&range).and_then(|origins| {
             origins
                 .iter()
                 .find(|origin| origin.node == self.inner.node)
                 .map(Origin::admitted_and_state)
         });
-        if own != Some((draft.admitted, OriginState::Active)) && !InjectedBug::SealIgnored.is_on() {
+        if own != Some((admitted, OriginState::Active)) && !InjectedBug::SealIgnored.is_on() {
             return Err(Error::new(
                 Reason::NotOrigin,
                 format!(
-                    "this node has stopped accepting causal and eventual writes in range {}: retry at another replica",
-                    draft.range
+                    "this node has stopped accepting causal and eventual writes in range {range}: retry at another replica"
                 ),
             ));
         }
-        if overlay.bytes() >= self.inner.quota {
+        let range_bytes = state.overlays.get(&range).map_or(0, Overlay::bytes);
+        let node_bytes = state.overlays.bytes();
+        if range_bytes >= self.inner.quota {
             let message = format!(
-                "range {} has {} bytes of causal and eventual writes that are not in its Raft log yet, which is \
-                 its limit: retry when this node can reach the range's leader, or write at level strict",
-                draft.range,
-                overlay.bytes()
+                "range {range} has {range_bytes} bytes of causal and eventual writes that are not in its Raft log yet, which is \
+                 its limit: retry when this node can reach the range's leader, or write at level strict"
             );
             return Err(over_quota(message));
         }
@@ -181,29 +200,20 @@ impl Streams {
                  which is its limit for all ranges: retry when its ranges have a quorum, or write at level strict"
             )));
         }
-        let origin_ts = match self.inner.clock.hybrid().now() {
-            // After the id expires, another copy may already be folded and its id swept. This copy would then
-            // apply twice.
-            Ok(origin_ts) if origin_ts > draft.id.expires_at() => {
-                return Err(Refusal::IdExpired.into_error());
-            }
-            Ok(origin_ts) if frontier.assign(origin_ts) => origin_ts,
-            // The clock never repeats a timestamp. Even if it did, the frontier would not assign one twice.
-            Ok(_) | Err(ClockError::BeyondBound { .. }) => return Ok(Attempt::AtBound),
-            Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
-        };
-        let delta = Arc::new(draft.clone().at(self.inner.node, origin_ts));
-        if InjectedBug::PublishedEarly.is_on() {
-            frontier.synced(origin_ts);
-        }
+        Ok(())
+    }
+
+    /// Adds a delta with a new origin timestamp to its overlay, and to the queue of the writer.
+    pub(super) fn enqueue(&self, state: &mut State, delta: Delta) -> Written {
+        let (delta, (reply, written)) = (Arc::new(delta), oneshot::channel());
+        let overlay = state.overlays.get_mut(&delta.range).expect("the caller has found it");
         overlay.insert(Arc::clone(&delta));
-        (*active, *last_write) = (Some(Instant::now()), origin_ts);
-        let (reply, written) = oneshot::channel();
-        queue.push(Queued { delta, reply });
-        state.grown.insert(draft.range);
-        self.publish_has_deltas(&state);
-        state.own_admission = state.own_admission.max(draft.admitted.time);
-        Ok(Attempt::Queued(origin_ts, written))
+        state.active = Some(Instant::now());
+        state.grown.insert(delta.range);
+        state.own_admission = state.own_admission.max(delta.admitted.time);
+        state.queue.push(Queued { delta, reply });
+        self.publish_has_deltas(state);
+        written
     }
 
     /// Waits until a delta in an overlay is durable. Remote deltas are synced before they enter an overlay.
@@ -269,6 +279,17 @@ impl Streams {
         self.notify();
         replies.into_iter().for_each(|reply| drop(reply.send(Ok(()))));
         Ok(())
+    }
+}
+
+impl State {
+    /// The overlay of a range that still has the key.
+    pub(super) fn overlay_with(&self, range: RangeId, key: &Key) -> Result<&Overlay, Error> {
+        if self.keys.get(&range).is_some_and(|(_, span)| !span.contains(key.as_bytes())) {
+            return Err(Refusal::Moved.into_error());
+        }
+        let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
+        self.overlays.get(&range).ok_or_else(gone)
     }
 }
 

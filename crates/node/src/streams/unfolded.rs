@@ -54,12 +54,10 @@ impl Streams {
         self.state().frontier_of_writes()
     }
 
-    /// Whether a replica has unfolded deltas, or has folded any in the last seconds.
+    /// Whether a replica has unfolded writes, or has folded any in the last seconds.
     pub(crate) fn has_recent_deltas(&self, handle: &Replica) -> bool {
-        let origins = Arc::clone(&handle.group.origins().borrow());
-        let since_ms = self.now_ms().saturating_sub(RECENT_MS);
-        origins.iter().any(|origin| origin.folded.ms() > since_ms)
-            || self.state().overlays.get(&handle.id()).is_some_and(|overlay| !overlay.is_empty())
+        handle.group.feed().last_fold().ms() > self.now_ms().saturating_sub(RECENT_MS)
+            || self.state().overlays.get(&handle.id()).is_some_and(Overlay::has_writes)
     }
 
     /// Whether the unfolded deltas of the range, or of the node, have reached their quota.

@@ -14,11 +14,15 @@ use super::{State, Streams};
 
 impl Streams {
     /// Advances V over the deltas whose dependencies are met. `logs_met` checks their dependencies on Raft
-    /// logs.
-    pub(crate) fn advance(&self, logs_met: impl FnMut(&Dependencies) -> bool) {
+    /// logs, and `is_finished` those on [decisions](super::decisions).
+    pub(crate) fn advance(
+        &self,
+        logs_met: impl FnMut(&Dependencies) -> bool,
+        is_finished: impl Fn(NodeId, Timestamp) -> bool,
+    ) {
         let mut state = self.state();
         let State { watermarks, visible, .. } = &mut *state;
-        let changed = visible.advance(self.inner.node, watermarks, logs_met);
+        let changed = visible.advance(self.inner.node, watermarks, logs_met, is_finished);
         drop(state);
         if changed {
             self.notify();

@@ -26,13 +26,13 @@ pub(crate) struct NewDeltas {
 }
 
 impl Streams {
-    /// Returns the visible deltas above `seen` that have a wanted key.
+    /// Returns the visible deltas above `seen` that are wanted.
     pub(crate) fn new_deltas(
         &self,
         range: RangeId,
         level: Level,
         seen: &OriginTimestamps,
-        is_wanted: impl Fn(&[u8]) -> bool,
+        is_wanted: impl Fn(&Delta) -> bool,
     ) -> NewDeltas {
         let mut new = NewDeltas { is_complete: true, ..NewDeltas::default() };
         let state = self.state();
@@ -54,8 +54,11 @@ impl Streams {
                     new.is_complete = false;
                     break;
                 }
+                if delta.usable_from() > visible {
+                    break;
+                }
                 new.examined.advance(origin, delta.origin_ts);
-                if is_wanted(delta.key.as_bytes()) {
+                if is_wanted(delta) {
                     new.deltas.push(Arc::clone(delta));
                 }
             }

@@ -8,10 +8,13 @@ use std::sync::Arc;
 
 use latitude_crdt::Op;
 use latitude_storage::key;
-use latitude_types::{CommitTimestamp, Dependencies, Key, KeyspaceId, OperationId, OperationKind};
+use latitude_types::{
+    CommitTimestamp, Dependencies, Key, KeyspaceId, OperationId, OperationKind, WriteTime,
+};
 
 use super::{Range, Reply};
 use crate::command::Transaction;
+use crate::delta::Delta;
 use crate::entry::{Accesses, Operation};
 use crate::extension;
 use crate::fold::has_folded;
@@ -289,16 +292,42 @@ impl Range {
                 return Ok(Reply::refused(Refusal::StaleTimestamp));
             }
             Outcome::Committed(version) => {
-                let (committed, deps) = (Some(version), operation.deps.clone());
-                let record = Record { committed, deps: deps.clone(), ..record.clone() };
-                record.write(&self.meta, self.meta.last_commit_ts, version, staged)?;
-                let (writes, shared, spans) = (Vec::new(), Vec::new(), SpanSet::default());
-                self.put_record(Record { writes, shared, spans, ..record }, staged);
-                return Ok(self.decide(operation, outcome, deps));
+                self.commit_record(record, version, &operation.deps, staged)?;
+                return Ok(self.decide(operation, outcome, operation.deps.clone()));
             }
         };
         self.delete_record(&record.id, staged);
         Ok(self.decide(operation, Outcome::Aborted(abort), Dependencies::default()))
+    }
+
+    /// Folds a decision, which acts as a Finish. So it never leaves the overlays while its key is still locked.
+    pub(super) fn fold_decision(
+        &mut self,
+        delta: &Delta,
+        staged: &mut Staged<'_>,
+    ) -> Result<(), ApplyError> {
+        let found = delta.decision().zip(self.locks.record(&delta.id).cloned());
+        if let Some((decision, record)) = found.filter(|(decision, record)| decision.ends(record)) {
+            self.commit_record(&record, decision.version, &delta.deps, staged)?;
+            let outcome = Outcome::Committed(decision.version);
+            self.ids.record_outcome(&record.id, record.fingerprint, 0, outcome);
+        }
+        Ok(())
+    }
+
+    /// Applies the writes of a record, and unlocks its keys.
+    fn commit_record(
+        &mut self,
+        record: &Record,
+        version: WriteTime,
+        deps: &Dependencies,
+        staged: &mut Staged<'_>,
+    ) -> Result<(), ApplyError> {
+        let record = Record { committed: Some(version), deps: deps.clone(), ..record.clone() };
+        record.write(&self.meta, self.meta.last_commit_ts, version, staged)?;
+        let (writes, shared, spans) = (Vec::new(), Vec::new(), SpanSet::default());
+        self.put_record(Record { writes, shared, spans, ..record }, staged);
+        Ok(())
     }
 
     /// Stores the outcome, and returns it as the reply.

@@ -88,7 +88,7 @@ mod tests {
     /// The highest dependency on `SEALED` that a session may have, up to 99.
     fn served_up_to(watermarks: &Watermarks, range: Option<RangeId>) -> Option<u64> {
         let mut visible = Visible::default();
-        visible.advance(HERE, watermarks, |_| true);
+        visible.advance(HERE, watermarks, |_| true, |_, _| true);
         (1..100).rfind(|up_to| {
             let mut seen = OriginTimestamps::default();
             seen.advance(SEALED, Timestamp(*up_to));

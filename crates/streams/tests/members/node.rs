@@ -150,7 +150,7 @@ impl Node {
     }
 
     pub(crate) fn advance(&mut self, here: NodeId) {
-        self.visible.advance(here, &self.watermarks, |_: &Dependencies| true);
+        self.visible.advance(here, &self.watermarks, |_: &Dependencies| true, |_, _| true);
     }
 
     /// Persists the node's progress, which it may then report.

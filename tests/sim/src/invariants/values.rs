@@ -36,6 +36,8 @@ pub(crate) struct Values {
     keys: BTreeMap<Vec<u8>, Expiring>,
     /// The yes votes of the open transactions.
     votes: BTreeMap<OperationId, CommitTimestamp>,
+    /// Those whose record knows of a dropped keyspace.
+    with_dropped: BTreeSet<OperationId>,
     /// The rows that the current entry may have changed.
     touched: BTreeSet<Vec<u8>>,
     /// The local writes that won a register when they were folded, including those that the same entry
@@ -220,7 +222,8 @@ impl Values {
     /// Removes and returns the models of a child's keys.
     pub(crate) fn split_off(&mut self, child: &RangeMeta) -> Self {
         let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
-        Self { keys, votes: self.votes.clone(), unknown: self.unknown, ..Self::default() }
+        let (votes, with_dropped) = (self.votes.clone(), self.with_dropped.clone());
+        Self { keys, votes, with_dropped, unknown: self.unknown, ..Self::default() }
     }
 
     /// Records that the range had earlier writes, which the model has not seen.
@@ -323,7 +326,9 @@ impl Values {
             if !is_new || !origin_timestamps.insert((delta.origin, delta.origin_ts)) {
                 continue;
             }
-            if let Some(left) =
+            if let Some(decision) = delta.decision() {
+                self.fold_decision(&delta, decision.version);
+            } else if let Some(left) =
                 self.key(&delta.key, after).fold(&delta, at.time, after.rules.version)
             {
                 let content = left.map_or(Content::Deleted, Content::Plain);

@@ -2,11 +2,13 @@
 
 mod conditions;
 mod cuts;
+mod early_replies;
 mod first_runs;
 mod folds;
 mod hot_counter;
 mod overflow;
 mod retries;
+mod rivals;
 mod room;
 mod spans;
 mod stalls;
@@ -185,17 +187,16 @@ async fn get_stuck(script: &Script) -> Result<RangeId> {
 }
 
 #[test]
-fn a_commit_takes_one_round_trip_in_a_range_and_two_across_ranges() {
+fn a_commit_takes_one_round_trip_in_a_range_and_across_ranges() {
     play(equidistant(1), led_by_n1(), async |script| {
         warm_up(script).await?;
-        for (node, other, round_trips) in [(1, "b", 1), (1, "x", 2), (2, "b", 1), (2, "x", 2)] {
+        for (node, other) in [(1, "b"), (1, "x"), (2, "b"), (2, "x")] {
             let mut command = commit(vec![add("a", 1), add(other, 1)]);
             command.set_receipt(wire::ReceiptDetail::Full);
             let receipt = script.host.send(node, command).await?.receipt.context("no receipt")?;
             let took = Duration::from_micros(receipt.server_us);
-            let expected = ROUND_TRIP * round_trips;
             ensure!(
-                took.abs_diff(expected) < ROUND_TRIP / 2,
+                took.abs_diff(ROUND_TRIP) < ROUND_TRIP / 2,
                 "a and {other} took {took:?} at n{node}"
             );
             until_settled(script).await?;

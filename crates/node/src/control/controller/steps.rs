@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use latitude_consensus::{Configuration, LeaderToken, Origins};
 use latitude_directory::{ChangeError, Directory, Members, RangeRecord};
 use latitude_placement::Step;
+use latitude_probe::InjectedBug;
 use latitude_range::{Body, Origin, OriginState};
 use latitude_rpc::pb::peer::MemberAnswer;
 use latitude_types::{NodeId, OriginTimestamps, RangeId, ReplicaId, Timestamp};
@@ -83,6 +84,12 @@ impl Context<'_> {
                 if origin.state == OriginState::Sealing {
                     // The origin has left the cluster. The folding task completes the seal.
                     let at = self.held_by_any(origin)?;
+                    // It may have lost a decision. A seal would tell the session of that commit that the base has it.
+                    if handle.group.locks().borrow().has_unfinished(node, Timestamp::MAX)
+                        && !InjectedBug::OpenCoordinatorSealed.is_on()
+                    {
+                        return None;
+                    }
                     kv.streams.stop_on_behalf(handle.id(), origin.admission(), at);
                     return None;
                 }

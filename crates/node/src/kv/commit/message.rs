@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::relay;
+use super::settle::own_decision;
 use crate::host::clock::with_deadline;
 use crate::kv::Kv;
 use crate::kv::request::Request;
@@ -40,6 +41,8 @@ pub(super) enum Message {
     StepWithRoom(Box<Call>, Vec<u8>, Room),
     /// A step with its suffix, whose conditions [check reads](Call::checks_reads).
     StepAfterReads(Box<Call>, Vec<u8>, Room),
+    /// To a coordinator, which returns its [decision](own_decision) if it has one.
+    DecisionOf(OperationId),
 }
 
 impl Message {
@@ -209,6 +212,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardEr
         }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
         Message::IsProceeding(id) => encode(&Ok::<_, Error>(kv.transactions.is_proceeding(&id))),
+        Message::DecisionOf(id) => encode(&own_decision(kv, id)),
         Message::Relay { target, message } => {
             let response = relay::forward(kv, target, message.into()).await;
             response.unwrap_or_else(|error| encode(&Err::<(), _>(error)))

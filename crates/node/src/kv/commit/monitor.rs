@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::Record;
-use latitude_types::{NodeId, OperationId};
+use latitude_types::{Error, NodeId, OperationId};
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use super::coordinator::PREPARE_MAX;
+use super::delivery::no_reply;
 use super::message::{self, Message};
 use super::settle;
 use crate::kv::Kv;
@@ -73,10 +75,19 @@ async fn settle_if_abandoned(kv: Arc<Kv>, record: Arc<Record>) {
 
 /// Whether a coordinator on another node replies with a yes in time.
 pub(super) async fn confirms(kv: &Kv, coordinator: NodeId, question: Message) -> bool {
+    ask_coordinator(kv, coordinator, question).await.unwrap_or(false)
+}
+
+/// The reply of a coordinator on another node.
+pub(super) async fn ask_coordinator<T: DeserializeOwned>(
+    kv: &Kv,
+    coordinator: NodeId,
+    question: Message,
+) -> Result<T, Error> {
     let limit = COORDINATOR_REPLY.duration(&kv.cluster.peers);
     tokio::select! {
         biased;
-        () = kv.cluster.until_unreachable(coordinator) => false,
-        response = timeout(limit, message::send::<bool>(kv, coordinator, question)) => matches!(response, Ok(Ok(true))),
+        () = kv.cluster.until_unreachable(coordinator) => Err(no_reply(coordinator)),
+        response = timeout(limit, message::send(kv, coordinator, question)) => response.map_err(|_| no_reply(coordinator))?,
     }
 }

@@ -160,6 +160,11 @@ impl Commit {
         self.conditions.is_empty() && self.writes.is_empty()
     }
 
+    pub(super) fn has_one_keyspace(&self) -> bool {
+        let mut all = items(&self.conditions, &self.writes);
+        all.all(|(keyspace, _)| keyspace.id == self.first_keyspace.id)
+    }
+
     /// Converts an index in `conditions` to the one in the client's request.
     pub(super) fn requested_index(&self, index: u32) -> u32 {
         self.keyless.iter().fold(index, |index, omitted| index + u32::from(*omitted <= index))

@@ -12,7 +12,8 @@ use latitude_consistency::Token;
 use latitude_directory::Directory;
 use latitude_range::{Abort, Attempt, Outcome, Record, Step, Vote};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Error, KeySpan, KeyspaceId, RangeId, RoutingKey, Timestamp,
+    CommitTimestamp, Dependencies, Error, KeySpan, KeyspaceId, OperationId, RangeId, RoutingKey,
+    Timestamp,
 };
 use tokio::time::{Instant, timeout};
 
@@ -89,6 +90,15 @@ impl<'a> Round<'a> {
     pub(super) fn resume(&mut self, record: &Record) {
         self.dropped = self.dropped.max(record.dropped);
         self.was_recovered |= record.attempt.incarnation != self.kv.cluster.incarnation();
+    }
+
+    /// Takes the dependencies of the votes from a decision, in place of their replies.
+    pub(super) fn depend_on(&mut self, deps: Dependencies) {
+        self.header.deps = deps;
+    }
+
+    pub(super) fn id(&self) -> OperationId {
+        self.header.id
     }
 
     /// The deadline of a round that begins now and has no client.
@@ -212,6 +222,13 @@ impl<'a> Round<'a> {
     pub(super) fn deps(&self) -> Dependencies {
         let mut deps = self.header.deps.clone();
         self.voted().for_each(|(_, voted)| deps.join(&voted.deps));
+        deps
+    }
+
+    /// The same, with the entries that have returned those votes.
+    pub(super) fn deps_with_entries(&self) -> Dependencies {
+        let mut deps = self.deps();
+        self.voted().for_each(|(_, it)| deps.add_log(it.range, it.epoch, it.commit_ts));
         deps
     }
 

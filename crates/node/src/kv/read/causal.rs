@@ -8,6 +8,7 @@
 //!
 //! An eventual read has no dependencies. It returns the state that is durable on this node.
 
+use std::slice::from_ref;
 use std::time::Duration;
 
 use latitude_consistency::Token;
@@ -20,7 +21,7 @@ use super::unmet::{RESULT, SESSION, Unmet, Waiter};
 use super::view::{Gaps, Target, Unchecked, Unit, View};
 use crate::kv::read::{ReadEvidence, SessionEffect};
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::streams::{behind_reported, demand_of, unmet_logs};
+use crate::streams::{behind_reported, demand_of};
 
 /// The evidence for a read whose dependencies are covered by this replica's watermarks, which have this age.
 fn by_watermarks(session_effect: SessionEffect, age: Option<Duration>) -> ReadEvidence {
@@ -96,7 +97,7 @@ impl Serving<'_> {
         }
         let view = View::open(&self.target(level, &[self.request.span()]));
         self.read_base(move |serving, pass| {
-            let base = serving.base(pass);
+            let base = view.base(serving, pass);
             view.read(serving.kv, serving.handle, base.reader().map_err(internal)?, |reader| {
                 serving.read_from(reader, evidence.clone())
             })
@@ -146,8 +147,8 @@ impl Serving<'_> {
             if !behind.is_empty() {
                 return Some(Unmet::Logs(behind));
             }
-            self.unmet_logs_on_node(session.deps())
-                .or_else(|| self.unmet_streams_on_node(session.deps()))
+            // The request's range must also hold the deltas. A set could otherwise show an element without its cause.
+            Unmet::on_node(self.kv, session.deps(), from_ref(self.handle))
         };
         self.waiter().until_met(SESSION, unmet).await
     }
@@ -160,9 +161,9 @@ impl Serving<'_> {
             None => after.deps().clone(),
         };
         let has_local_writes = added.seen != OriginTimestamps::default();
-        let unmet = || {
-            self.unmet_logs_on_node(&added)
-                .or_else(|| has_local_writes.then(|| self.unmet_streams_on_node(&added))?)
+        let unmet = || match has_local_writes {
+            true => Unmet::on_node(self.kv, &added, from_ref(self.handle)),
+            false => Unmet::of_logs(self.kv, &added),
         };
         if unmet().is_none() {
             return Ok(());
@@ -171,35 +172,12 @@ impl Serving<'_> {
         waited.inspect_err(|error| self.kv.record_missing_cause(error))
     }
 
-    fn unmet_logs_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
-        let logs = unmet_logs(&self.kv.replicas, deps);
-        (!logs.is_empty()).then_some(Unmet::Logs(logs))
-    }
-
-    /// The logs must be met, because they define the set of origins (pitfall 12).
-    ///
-    /// The request's range must also hold the deltas. A set could otherwise show an element without its cause.
-    fn unmet_streams_on_node(&self, deps: &Dependencies) -> Option<Unmet> {
-        for entry in &deps.log {
-            self.kv
-                .replicas
-                .get(entry.range)
-                .iter()
-                .for_each(|handle| self.kv.sync_origins(handle));
-        }
-        let unreadable = |range| self.kv.streams.unreadable(range, &deps.seen);
-        let unseen = unreadable(None).or_else(|| unreadable(Some(self.handle.id())));
-        unseen.map(|unseen| Unmet::Stream(unseen.origin))
-    }
-
     /// Checks INV-7 for this range: its origins' streams are visible as far as the session has seen, and its
     /// log has reached the session's entry and floor.
     fn unmet_in_range(&self, session: Option<&Token>) -> Option<Unmet> {
         let deps = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.deps();
-        self.unmet_logs_of_range(deps).or_else(|| {
-            let unseen = self.kv.streams.unreadable(Some(self.handle.id()), &deps.seen);
-            unseen.map(|unseen| Unmet::Stream(unseen.origin))
-        })
+        self.unmet_logs_of_range(deps)
+            .or_else(|| Unmet::of_streams(self.kv, Some(self.handle), &deps.seen))
     }
 
     /// Checks that this range's log is applied as far as the session requires. The set of origins is then
@@ -219,13 +197,16 @@ impl Serving<'_> {
     }
 
     /// Waits until the session's own writes in this range are here, without their dependencies. The token
-    /// does not distinguish its own log entries from those it has read, so all of them are required.
+    /// does not distinguish its own log entries and commits from those it has read, so all of them are required.
     pub(crate) async fn wait_for_own_writes(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             self.unmet_logs_of_range(session.deps()).or_else(|| {
                 let lacked = self.kv.streams.lagging_origin(self.handle.id(), session.own());
-                lacked.map(Unmet::Stream)
+                let seen = &session.deps().seen;
+                lacked
+                    .map(Unmet::Stream)
+                    .or_else(|| Unmet::of_decisions(self.kv, Some(self.handle), seen))
             })
         };
         self.waiter().until_met(SESSION, unmet).await

@@ -29,7 +29,11 @@ const PAUSE: Duration = Duration::from_millis(5);
 impl Gaps {
     /// Whether this node reaches the sources of all missing causes.
     pub(super) fn are_reachable(&self, kv: &Kv, handle: &Replica) -> bool {
-        self.needed.streams.by_node.iter().all(|(origin, _)| kv.cluster.is_reachable(*origin))
+        self.needed
+            .streams
+            .by_node
+            .iter()
+            .all(|(origin, _)| kv.cluster.is_reachable(origin.origin()))
             && (handle.has_entries_up_to(self.needed.log) || handle.has_live_leader(&kv.cluster))
     }
 
@@ -74,12 +78,12 @@ impl Gaps {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
         kv.sync_origins(handle);
-        Some(Unmet::Stream(kv.streams.unreadable(Some(handle.id()), &self.needed.streams)?.origin))
+        Unmet::of_streams(kv, Some(handle), &self.needed.streams)
     }
 
     fn first(&self, target: &Target<'_>) -> Unmet {
         match self.needed.streams.by_node.first() {
-            Some((origin, _)) => Unmet::Stream(*origin),
+            Some((origin, _)) => Unmet::Stream(origin.origin()),
             None => Unmet::Logs(vec![target.handle.clone()]),
         }
     }

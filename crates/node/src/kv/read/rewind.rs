@@ -302,11 +302,19 @@ impl Serving<'_> {
 
     /// Reads one snapshot as it was at `time`.
     fn rewind(&self, pass: Pass<'_>, time: Timestamp, is_listed: bool) -> Result<Rewound, Error> {
+        let base = self.base(pass);
+        self.rewind_in(base.reader().map_err(internal)?, time, is_listed)
+    }
+
+    fn rewind_in(
+        &self,
+        reader: Reader<'_>,
+        time: Timestamp,
+        is_listed: bool,
+    ) -> Result<Rewound, Error> {
         let feed = self.handle.group.feed();
         // In an unlisted range, a later row may be an acknowledged write from a leader with a fast clock.
         let lookup = |key: &Key| if is_listed { feed.replaced_after(key, time) } else { None };
-        let base = self.base(pass);
-        let reader = base.reader().map_err(internal)?;
         if !self.request.routing_key().is_in(&reader.meta().span) {
             return Err(Refusal::Moved.into_error());
         }

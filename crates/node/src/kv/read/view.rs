@@ -11,13 +11,17 @@
 
 use std::collections::BTreeSet;
 
+use latitude_consensus::Base;
 use latitude_range::{Origin, RangeMeta, Reader, ValueRow, ValueType, VisibleDeltas};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OriginTimestamps, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, NodeId, OriginTimestamps,
+    Timestamp,
 };
 use parking_lot::Mutex;
 
-use crate::kv::serve::Answer;
+use super::locks::SnapshotLocks;
+use crate::kv::disk::Pass;
+use crate::kv::serve::{Answer, Serving};
 use crate::kv::{Kv, expiry};
 use crate::replica::handle::Replica;
 use crate::streams::demand_of;
@@ -109,6 +113,12 @@ impl View {
         Self { deltas, now, included, omitted: None }
     }
 
+    /// Takes the snapshot for a request's read.
+    pub(in crate::kv) fn base<'p>(&self, serving: &'p Serving<'_>, pass: Pass<'p>) -> Base<'p> {
+        // A decision needs the record of its transaction, beside the key's row.
+        if self.deltas.has_decisions() { serving.whole_base(pass) } else { serving.base(pass) }
+    }
+
     /// Runs a read on a snapshot with the view's deltas, and finds the gaps of all rows that it visits.
     pub(crate) fn read<T>(
         &self,
@@ -125,9 +135,14 @@ impl View {
         // Read after the snapshot, so that it covers the newest row.
         let omitted = self.omitted.clone().unwrap_or_else(|| Prefixes::omitted(kv, handle));
         let gaps: Mutex<Option<Box<Gaps>>> = Mutex::default();
+        let locks = SnapshotLocks::of(handle, reader.meta());
         let inspect = |meta: &RangeMeta, key: &Key, row: &ValueRow| {
             let demand = |deps: &Dependencies| log_demand(kv, handle, meta.epoch, deps);
-            if let Some(needed) = gaps_of_row(meta, row, included, &omitted, demand) {
+            let mut needed = gaps_of_row(meta, row, included, &omitted, demand);
+            for (coordinator, time) in missing_decisions(meta, row, included, &locks) {
+                needed.get_or_insert_default().streams.advance(coordinator.decisions(), time);
+            }
+            if let Some(needed) = needed {
                 let mut gaps = gaps.lock();
                 let gaps = gaps.get_or_insert_default();
                 gaps.needed.streams.join(&needed.streams);
@@ -200,6 +215,25 @@ fn gaps_of_row(
         }
     }
     gaps
+}
+
+/// The decisions among a row's causes that its reader lacks, and whose Finish the snapshot may lack too. A missing vote
+/// is a gap in the log.
+fn missing_decisions(
+    meta: &RangeMeta,
+    row: &ValueRow,
+    included: &Prefixes,
+    locks: &SnapshotLocks,
+) -> impl Iterator<Item = (NodeId, Timestamp)> {
+    row.deps.seen.decisions().filter(move |(coordinator, time)| {
+        let origin = meta.origins.iter().find(|origin| origin.node == *coordinator);
+        origin.is_some_and(|origin| origin.capped(*time) > shown(included, origin))
+            && match locks {
+                SnapshotLocks::None => false,
+                SnapshotLocks::Known(locks) => locks.has_unfinished(*coordinator, *time),
+                SnapshotLocks::Unknown => true,
+            }
+    })
 }
 
 /// The commit timestamp up to which dependencies need the log of a snapshot with this epoch.

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use latitude_range::{Budget, Cause, Change, ENTRY_CHANGES_MAX, OriginState, Since, Unfolded};
+use latitude_range::{
+    Budget, Cause, Change, Delta, ENTRY_CHANGES_MAX, OriginState, Since, Unfolded,
+};
 use latitude_types::{Error, Key, KeySpan, NodeId, Reason, Timestamp};
 
 use super::poll::{Poll, Polled};
@@ -27,7 +29,13 @@ pub(super) fn new_deltas(
         return Ok(None);
     }
     check_origin(handle)?;
-    let is_wanted = |key: &[u8]| {
+    let locks = Arc::clone(&handle.group.locks().borrow());
+    let is_wanted = |delta: &Delta| {
+        // Without an open record, a decision changes no row. The buffer gets the Finish.
+        if delta.is_decision() && locks.record(&delta.id).is_none_or(|it| it.committed.is_some()) {
+            return false;
+        }
+        let key = delta.key.as_bytes();
         let below = &poll.pieces[..poll.pieces.partition_point(|(span, _)| span.start() <= key)];
         below.last().is_some_and(|(span, since)| span.contains(key) && since.mark().is_some())
     };

@@ -178,7 +178,7 @@ impl Polled {
         match level {
             Level::Eventual => {
                 session.observe_clock(deps.seen.highest().max(deps.log_highest().time));
-                session.observe_commit_ts(self.last_change);
+                session.observe_commit_ts(self.last_change.max(deps.decided_by()));
             }
             _ => session.observe_deps(&deps),
         }

@@ -178,7 +178,7 @@ impl Serving<'_> {
             // A due key counts until the log removes it.
             let (level, unit, now) = (Level::Eventual, Unit::Nothing, Timestamp::ZERO);
             let view = View::open(&Target { kv, handle, level, spans: &spans, unit, now });
-            let base = serving.base(pass);
+            let base = view.base(serving, pass);
             let read = view.read(kv, handle, base.reader().map_err(internal)?, |reader| {
                 let mut growth = 0;
                 for (key, op, context) in operation.writes() {

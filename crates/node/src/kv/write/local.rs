@@ -38,6 +38,8 @@ struct Found {
     /// For a remove, the last entry that may have removed elements of the key. The remove cannot list their ids, so
     /// its session must not read at a replica that lacks this entry (pitfall B20).
     relies_on: Option<CommitTimestamp>,
+    /// Likewise, the decided transactions that may have removed elements.
+    decided: Dependencies,
     /// Whether a copy of this write is already folded.
     in_base: bool,
     /// The version of a register, if it was read.
@@ -60,6 +62,7 @@ impl Found {
             epoch: meta.epoch,
             base: meta.last_commit_ts,
             relies_on: None,
+            decided: Dependencies::default(),
             in_base: false,
             current_version: None,
             listing: Listing::default(),
@@ -85,8 +88,9 @@ impl Serving<'_> {
 
         let mut found = self.find(key, op, context, &id).await?;
         if let Some(entry) = found.relies_on {
-            // It must be above that entry too (INV-2).
-            with_deadline(self.give_up_at(), kv.host.clock.merge(entry.time)).await?;
+            // It must be above those too (INV-2).
+            let time = entry.max(found.decided.decided_by()).time;
+            with_deadline(self.give_up_at(), kv.host.clock.merge(time)).await?;
         }
         let draft = self.draft(&write, origin.admitted, &mut found)?;
         if request.ack_replicas > 1 {
@@ -152,7 +156,7 @@ impl Serving<'_> {
             removed_ids: std::mem::take(&mut found.listing.ids),
             extensions: request.operation.extensions(),
             deps: match request.plan.level {
-                Level::Causal => self.causal_deps(found.epoch, found.relies_on),
+                Level::Causal => self.causal_deps(found),
                 _ => Dependencies::default(),
             },
         })
@@ -218,8 +222,9 @@ impl Serving<'_> {
         // An eventual delta must not delay its stream, so only the session gets this dependency.
         if let Some(entry) = found.relies_on.filter(|_| self.request.plan.level != Level::Causal) {
             session.observe_entry(handle.id(), epoch, entry);
+            session.observe_deps(&found.decided);
             if taken.removes_less {
-                // The first copy may rely on any entry below its origin timestamp.
+                // The first copy may rely on any entry or decision below its origin timestamp.
                 let bound = CommitTimestamp { time: origin_ts, node: origin_node };
                 session.observe_deps(&self.floor_over(key, bound));
             }
@@ -227,7 +232,7 @@ impl Serving<'_> {
         session
     }
 
-    /// A dependency on the entries up to `bound` in whichever range has the key. An entry of this range would not do:
+    /// A dependency on the entries and decisions up to `bound` in whichever range has the key. An entry of this range would not do:
     /// this replica may have missed a split, and the child does not inherit dependencies on its parent.
     fn floor_over(&self, key: &Key, bound: CommitTimestamp) -> Dependencies {
         let directory = self.kv.cluster.catalog.current();
@@ -239,17 +244,23 @@ impl Serving<'_> {
             Some(floor_id) => deps.floors.raise(floor_id, bound),
             None => deps.add_common_floor(bound),
         }
+        if self.kv.has_new_tokens() {
+            for origin in self.handle.group.origins().borrow().iter() {
+                deps.seen.advance(origin.node.decisions(), bound.time);
+            }
+        }
         deps
     }
 
-    /// The dependencies of a causal write: those of its session, and the entry that it relies on.
-    fn causal_deps(&self, epoch: Epoch, relies_on: Option<CommitTimestamp>) -> Dependencies {
+    /// The dependencies of a causal write: those of its session, and the removals that it relies on.
+    fn causal_deps(&self, Found { epoch, relies_on, decided, .. }: &Found) -> Dependencies {
         let Some((entry, session)) = relies_on.and_then(|entry| Some((entry, self.session()?)))
         else {
             return self.session_deps();
         };
         let mut deps = session.deps().clone();
-        deps.add_log(self.handle.id(), epoch, entry);
+        deps.add_log(self.handle.id(), *epoch, entry);
+        deps.join(decided);
         self.deps_to_store(deps)
     }
 
@@ -319,7 +330,7 @@ impl Serving<'_> {
         let unfolded = (check != Check::Nothing)
             .then(|| kv.streams.youngest_write_since(handle.id(), key, id.birth))
             .flatten();
-        let snapshot = self.base(pass);
+        let snapshot = view.base(self, pass);
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
         if !reader.meta().span.contains(key.as_bytes()) {
@@ -349,9 +360,15 @@ impl Serving<'_> {
                 }
                 false => Vec::new(),
             };
-            Ok((reader.get_for_write(key, op).map_err(internal)?, repeated))
+            let mut decided = Dependencies::default();
+            let relies = is_remove && !InjectedBug::RemoveForgetsDecision.is_on();
+            for delta in reader.decisions_of(key).filter(|_| relies) {
+                decided.add_log(delta.range, epoch, delta.admitted);
+                decided.seen.advance(delta.origin.decisions(), delta.usable_from());
+            }
+            Ok((reader.get_for_write(key, op).map_err(internal)?, repeated, decided))
         })?;
-        let (seen, repeated) = read.for_write();
+        let (seen, repeated, decided) = read.for_write();
         let changed = seen.as_ref().map_or(swept, |row| row.commit_ts.max(swept));
         let relies_on = is_remove.then_some(changed);
         let current_version = match value_type {
@@ -398,7 +415,16 @@ impl Serving<'_> {
         if must_fit && seen.content.overflows(op) && overflow::is_refused(&kv.cluster) {
             return Err(overflow::of_add(key));
         }
-        Ok(Found { epoch, base, relies_on, in_base, current_version, listing, needs_streams_up_to })
+        Ok(Found {
+            epoch,
+            base,
+            relies_on,
+            decided,
+            in_base,
+            current_version,
+            listing,
+            needs_streams_up_to,
+        })
     }
 
     /// Whether the write removes the state visible here. A write of siblings with a context removes only

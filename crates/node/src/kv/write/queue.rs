@@ -10,15 +10,19 @@ use std::task::Poll;
 use std::time::Duration;
 
 use latitude_range::{
-    Locks, Operation, Precondition, Refusal, SMALL_WORK_BYTES_MAX, ValueRow, has_folded,
+    Condition, Locks, Operation, Precondition, Refusal, SMALL_WORK_BYTES_MAX, ValueRow, ValueType,
+    has_folded,
 };
 use latitude_storage::Column;
 use latitude_storage::key::base::value_key;
-use latitude_types::{Error, Key, KeySpan, OperationId, OriginTimestamps, Reason, Timestamp};
+use latitude_types::{
+    Error, Key, KeySpan, KeyspaceId, OperationId, OriginTimestamps, Reason, Timestamp,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::host::stages;
+use crate::kv::Kv;
 use crate::kv::commit::{overdue, settle};
 use crate::kv::deadlines::Wait;
 use crate::kv::folds::WAIT_MAX;
@@ -52,6 +56,25 @@ struct Progress {
     is_fold_queued: bool,
     fold_timeouts: u32,
     has_waited: bool,
+}
+
+impl Kv {
+    /// Whether a row in the cache says that a condition can never hold again. It skips large collections.
+    pub(in crate::kv) fn seems_outdated(
+        &self,
+        keyspace: KeyspaceId,
+        value_type: ValueType,
+        Condition { key, expected }: &Condition,
+    ) -> bool {
+        let cached = || {
+            let row =
+                self.host.engine.get_cached(Column::Base, &value_key(keyspace, key)).ok()??;
+            let is_small = !value_type.has_elements() || row.len() <= SMALL_WORK_BYTES_MAX;
+            is_small.then(|| ValueRow::decode(&row).ok())?
+        };
+        matches!(expected, Precondition::Changed(_))
+            && cached().is_some_and(|row| expected.is_outdated(&row))
+    }
 }
 
 impl Serving<'_> {
@@ -226,22 +249,10 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether a row in the cache proves that a condition can never hold again. It skips large collections.
     fn has_outdated_condition(&self) -> bool {
         let Some(part) = self.request.operation.transaction() else { return false };
-        let cached = |key: &Key| -> Option<ValueRow> {
-            let row_key = value_key(self.handle.record.keyspace, key);
-            let row = self.kv.host.engine.get_cached(Column::Base, &row_key).ok()??;
-            let is_collection = self.handle.record.value_type.has_elements();
-            if is_collection && row.len() > SMALL_WORK_BYTES_MAX {
-                return None;
-            }
-            ValueRow::decode(&row).ok()
-        };
-        part.conditions.iter().any(|condition| {
-            matches!(condition.expected, Precondition::Changed(_))
-                && cached(&condition.key).is_some_and(|row| condition.expected.is_outdated(&row))
-        })
+        let (keyspace, value_type) = (self.handle.record.keyspace, self.handle.record.value_type);
+        part.conditions.iter().any(|it| self.kv.seems_outdated(keyspace, value_type, it))
     }
 
     /// The transactions whose locks stop a fold up to `needed`. They may be on any key of the range.

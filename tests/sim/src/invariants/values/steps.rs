@@ -1,7 +1,7 @@
 //! Adds the steps of transactions to the model: a yes vote needs true conditions, and only a commit changes keys.
 
 use latitude_range::{
-    Abort, Outcome, Precondition, RangeMeta, Step, TransactionWrite, Vote, WriteResult,
+    Abort, Delta, Outcome, Precondition, RangeMeta, Step, TransactionWrite, Vote, WriteResult,
 };
 use latitude_storage::key::base::value_span;
 use latitude_types::{OperationId, Timestamp, WriteTime};
@@ -22,6 +22,9 @@ impl Values {
         let WriteResult::Vote(vote) = *done else { return false };
         if let Vote::Yes(voted) = vote {
             self.votes.insert(*id, voted);
+            if matches!(step, Step::Ask { dropped: 1.., .. }) {
+                self.with_dropped.insert(*id);
+            }
         }
         let (mut part, indexes, write_indexes) = match (step, vote) {
             // It needs this range's yes, and commits one tick after the highest vote, but before its own entry.
@@ -100,9 +103,17 @@ impl Values {
         holds && !has_conflict
     }
 
+    /// A decision commits an open transaction, unless a settling node has reported a dropped keyspace.
+    pub(super) fn fold_decision(&mut self, delta: &Delta, version: WriteTime) {
+        if self.votes.contains_key(&delta.id) && !self.with_dropped.contains(&delta.id) {
+            self.finish(&delta.id, Outcome::Committed(version));
+        }
+    }
+
     /// Unlocks the keys of a transaction, and applies its writes if it has committed.
     fn finish(&mut self, id: &OperationId, outcome: Outcome) {
         self.votes.remove(id);
+        self.with_dropped.remove(id);
         for (row, key) in &mut self.keys {
             let Some(write) = key.locks.remove(id) else { continue };
             self.touched.insert(row.clone());

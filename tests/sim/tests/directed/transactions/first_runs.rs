@@ -68,8 +68,9 @@ fn successive_transactions_of_a_session_read_without_a_round_and_run_once() {
     between_regions(1, async |script, _, _| {
         let keyspace = script.host.client.keyspace(KEYSPACE);
         for expected in ["old", "old+", "old++"] {
-            let (runs, took) = append(&keyspace).await?;
+            let (began, (runs, took)) = (Instant::now(), append(&keyspace).await?);
             ensure!(runs == [expected] && took < ONE_WAY, "{runs:?} after {took:?}");
+            ensure!(began.elapsed() < 4 * ONE_WAY, "all of it took {:?}", began.elapsed());
         }
         Ok(())
     });
@@ -145,7 +146,9 @@ fn a_first_run_sees_the_last_renewal_of_a_lock() {
     play(layout, wire::CreateKeyspaceRequest { log_only: true, ..split_at(&[]) }, async |script| {
         let [near, leader, _] = script.nearest_first().await;
         script.lead("a", leader).await?;
-        let _lock = script.strict().try_lock("a", 6 * SECOND).await?.context("it is held")?;
+        // A renewal through the near node would reach its replica before the leader's.
+        let at_leader = script.host.client_of(leader).keyspace(KEYSPACE);
+        let _lock = at_leader.try_lock("a", 6 * SECOND).await?.context("it is held")?;
         let client = script.host.name().clone();
         script.on(move |cluster| cluster.place_near_all_nodes(&client)).await;
         script.on(move |cluster| cluster.delay_lane(leader, near, Class::Raft, LAG)).await;
@@ -163,6 +166,25 @@ fn a_first_run_sees_the_last_renewal_of_a_lock() {
         let first = expiry(leader, false).await?;
         while expiry(leader, false).await? == first {}
         ensure!(expiry(near, true).await? > first);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_near_leader_reads_its_keys_of_a_first_run_without_a_round() {
+    play(layout(9, 3), split_at(&["m"]), async |script| {
+        script.host.client.admin().pause_rebalancer(true).await?;
+        for (key, leader) in [("a", 1), ("z", 2)] {
+            script.lead(key, leader).await?;
+            script.strict().put(key, "new").await?;
+        }
+        let read = Operation::GetMany(wire::GetMany { keys: vec!["a".into(), "z".into()] });
+        let mut read = wire::Command { may_be_stale: true, ..command(Level::Strict, read) };
+        read.set_receipt(wire::ReceiptDetail::Full);
+        let reply = script.host.send(1, read).await?;
+        let Some(wire::reply::Result::GetMany(got)) = reply.result else { bail!("no keys") };
+        ensure!(got.results.iter().all(|got| got.value.as_ref().is_some_and(|it| it == "new")));
+        ensure!(reply.receipt.is_some_and(|receipt| receipt.as_of == 0), "it has taken a cut");
         Ok(())
     });
 }
