@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use latitude_client::{Client, Net, RangeId, Tcp, wire};
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 /// The time between two attempts.
 const POLL: Duration = Duration::from_millis(50);
 /// The time allowed for an in-flight local write to be acknowledged and replicated to other nodes.
 const REPLICATION_DELAY: Duration = Duration::from_secs(1);
+
+/// The longest time that a partition waits for the reply to a transaction.
+const COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 /// A client in each region, and the address of each node.
 #[derive(Clone)]
@@ -22,6 +26,8 @@ pub struct Target {
     nodes: Vec<(String, String)>,
     /// The number of live [`LocalWritePause`] guards.
     pauses: Arc<AtomicUsize>,
+    /// Gets the region of each client whose transaction has just replied. `None` before the first.
+    commits: watch::Sender<Option<String>>,
     net: Arc<dyn Net>,
 }
 
@@ -39,7 +45,13 @@ impl Target {
     /// Creates a target from a client per region. Panics if there is no client.
     pub fn new(clients: Vec<(String, Client)>, nodes: Vec<(String, String)>) -> Self {
         assert!(!clients.is_empty(), "a target needs at least one client");
-        Self { clients, nodes, pauses: Arc::default(), net: Arc::new(Tcp) }
+        Self {
+            clients,
+            nodes,
+            pauses: Arc::default(),
+            commits: watch::Sender::default(),
+            net: Arc::new(Tcp),
+        }
     }
 
     /// Replaces plain TCP as the network for further connections.
@@ -97,6 +109,24 @@ impl Target {
         let pause = LocalWritePause(Arc::clone(&self.pauses));
         sleep(REPLICATION_DELAY).await;
         pause
+    }
+
+    /// Reports that a transaction over several ranges has just replied in a region.
+    pub(crate) fn on_commit(&self, region: &str) {
+        self.commits.send_replace(Some(region.to_owned()));
+    }
+
+    /// Waits briefly for the next such reply in one of these regions, if the load has transactions.
+    pub(crate) async fn next_commit(&self, regions: &[&str]) {
+        let mut commits = self.commits.subscribe();
+        let replied = async {
+            while commits.borrow().is_some() && commits.changed().await.is_ok() {
+                if commits.borrow().as_deref().is_some_and(|region| regions.contains(&region)) {
+                    return;
+                }
+            }
+        };
+        drop(timeout(COMMIT_WAIT, replied).await);
     }
 
     /// Whether loads may send local writes now.

@@ -52,6 +52,8 @@ pub(super) enum Cost {
     CommitWithin,
     CommitAcross,
     Transfer,
+    TransferAcrossKeyspaces,
+    LogOnlyTransfer,
     StrictScan,
     IdleScan,
     StrictBytes,
@@ -70,6 +72,8 @@ impl Cost {
             Self::CommitWithin => "commit within a range",
             Self::CommitAcross => "commit across two ranges",
             Self::Transfer => "whole transfer across two ranges",
+            Self::TransferAcrossKeyspaces => "whole transfer across two keyspaces",
+            Self::LogOnlyTransfer => "whole transfer in a log-only keyspace",
             Self::StrictScan => "strict scan of 12 ranges",
             Self::IdleScan => "sequential scan of 64 idle ranges",
             Self::StrictBytes => "strict put of 1 kB of JSON",
@@ -89,9 +93,7 @@ pub(super) fn compare(latitude: &Costs, etcd: &Costs) -> Figures {
             Cost::StrictBytes | Cost::CausalBytes => {
                 ("bytes", None, 2.0 * DOCUMENT_LEN as f64, 0.0)
             }
-            Cost::CommitAcross | Cost::Transfer => {
-                ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS)
-            }
+            Cost::LogOnlyTransfer => ("ms", Some(nearest), 2.0 * nearest, TOLERANCE_MS),
             _ => ("ms", Some(nearest), nearest, TOLERANCE_MS),
         };
         json!({
@@ -179,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_figure_is_judged_by_the_target_of_its_region() {
-        let latitude = Costs::from([((Cost::Put, 0), 116.0), ((Cost::CommitAcross, 2), 335.0)]);
+        let latitude = Costs::from([((Cost::Put, 0), 116.0), ((Cost::LogOnlyTransfer, 2), 335.0)]);
         let rows = compare(&latitude, &Costs::from([((Cost::Put, 0), 160.0)])).rows;
         let judged = |row: &Json| json!([row["etcd"], row["limit"], row["target"], row["result"]]);
         assert_eq!(judged(&rows[0]), json!([160.0, 80.0, 80.0, "missed"]));

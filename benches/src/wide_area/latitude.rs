@@ -22,6 +22,7 @@ const SPREAD: &str = "spread";
 const PLACED: &str = "placed";
 const IDLE: &str = "idle";
 const ORDERS: &str = "orders";
+const LOG_ONLY: &str = "log-only";
 
 /// Replicas refresh the closed timestamp of a range for 10 s after its last use, and 6 s later it is quiet.
 const QUIET_AFTER: Duration = Duration::from_secs(18);
@@ -33,11 +34,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn prepare(subject: &Subject) -> Result<()> {
     let client = subject.creator().without_session();
     let central = [US, EU, AP].map(|region| RegionReplicas { region: region.into(), replicas: 1 });
-    for (name, ranges) in [(IDLE, IDLE_RANGES), (SPREAD, RANGES), (PLACED, RANGES), (ORDERS, 1)] {
+    for (name, ranges) in
+        [(IDLE, IDLE_RANGES), (SPREAD, RANGES), (PLACED, RANGES), (ORDERS, 1), (LOG_ONLY, RANGES)]
+    {
         let request = CreateKeyspaceRequest {
             name: name.into(),
             split_at: (1..ranges).map(|range| key(range).into()).collect(),
             place: if name == PLACED { central.to_vec() } else { Vec::new() },
+            log_only: name == LOG_ONLY,
             ..Default::default()
         };
         client.admin().create_keyspace(request).await?;
@@ -107,21 +111,30 @@ async fn commits(client: &Client) -> Result<Vec<(Cost, f64)>> {
         let mean = mean_ms(RANGES / 2, async |pair| Ok(commit(&keyspace, pair).await?)).await?;
         figures.push((cost, mean));
     }
-    let keyspace = client.keyspace(SPREAD);
-    let mean = mean_ms(RANGES / 2, async |pair| Ok(transfer(&keyspace, pair).await?)).await?;
-    figures.push((Cost::Transfer, mean));
+    for (cost, names) in [
+        (Cost::Transfer, [SPREAD, SPREAD]),
+        (Cost::TransferAcrossKeyspaces, [SPREAD, PLACED]),
+        (Cost::LogOnlyTransfer, [LOG_ONLY, LOG_ONLY]),
+    ] {
+        let keyspaces = names.map(|name| client.keyspace(name));
+        // This finds the leaders.
+        fill(&keyspaces[1], RANGES).await?;
+        let mean = mean_ms(RANGES / 2, async |pair| Ok(transfer(&keyspaces, pair).await?)).await?;
+        figures.push((cost, mean));
+    }
     Ok(figures)
 }
 
-/// Reads two adjacent rows, and writes them if they are unchanged.
-async fn transfer(keyspace: &Keyspace, pair: usize) -> latitude_client::Result<()> {
+/// Reads two adjacent rows, each in its keyspace, and writes them if they are unchanged.
+async fn transfer(keyspaces: &[Keyspace; 2], pair: usize) -> latitude_client::Result<()> {
     let keys = &[key(2 * pair), key(2 * pair + 1)];
     let function = |tx: Tx| async move {
-        tx.get_many(keyspace, keys).await?;
-        keys.iter().for_each(|key| tx.put(keyspace, key, "value"));
+        let rows = || keyspaces.iter().zip(keys);
+        try_join_all(rows().map(|(keyspace, key)| tx.get(keyspace, key))).await?;
+        rows().for_each(|(keyspace, key)| tx.put(keyspace, key, "value"));
         Ok(())
     };
-    Box::pin(keyspace.transaction(function)).await
+    Box::pin(keyspaces[0].transaction(function)).await
 }
 
 /// Writes two adjacent rows.

@@ -98,8 +98,12 @@ pub(super) async fn partition(bed: &mut Bed, random: &mut SmallRng) -> Result<Ve
     let parts = shuffled(bed, random);
     let minority = random.random_range(1..=(parts.len() - 1) / 2);
     let (few, many) = parts.split_at(minority);
+    // Between regions, the Finish of a transaction is still in flight at its reply.
+    let (names, nodes) = (nodes_in(bed, few), bed.cluster.nodes().iter());
+    let cut_off = nodes.filter(|node| names.iter().any(|name| name == node.name()));
+    bed.target().next_commit(&Vec::from_iter(cut_off.map(|node| node.region()))).await;
     cut(bed, between(few, many)).await?;
-    Ok(nodes_in(bed, few))
+    Ok(names)
 }
 
 pub(super) async fn bridge(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {

@@ -1,4 +1,4 @@
-//! Writes chains of dependent steps, while a reader in each region reads them at causal.
+//! Writes chains of dependent steps, while a reader in each region reads them at causal. Some steps are transactions.
 //!
 //! A step can overtake its cause only if it follows at once. So a chain is a burst, and its client pauses afterwards
 //! to keep the rate.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use latitude_checker::causes::{Chain, Shape, Steps, amount, name, register_key};
 use latitude_checker::history::MicroOp;
-use latitude_client::Level;
+use latitude_client::{Commit, Keyspace, Level, Operation, Transaction};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
@@ -53,11 +53,13 @@ pub(super) async fn run_chains(mut client: Actor) -> Result<()> {
     Ok(())
 }
 
-/// Sends each step from another region than the last, until one fails. Returns their number.
+/// Sends the steps from changing regions, until one fails. Returns their number.
 async fn write(mut actor: Actor, mut chain: Chain) -> Result<u32> {
+    let mut has_committed = false;
     while chain.sent < STEPS && !actor.is_stopped() {
+        // A partition may begin just after a commit. The session then continues behind it.
         let others = actor.shared.target.regions().filter(|region| *region != actor.region);
-        if let Some(region) = others.choose(&mut actor.random) {
+        if let Some(region) = others.choose(&mut actor.random).filter(|_| !has_committed) {
             actor.region = region.to_owned();
         }
         // A log write waits for the folds of its session, so it never overtakes them.
@@ -66,19 +68,45 @@ async fn write(mut actor: Actor, mut chain: Chain) -> Result<u32> {
         let keyspace = actor.keyspace(keyspace_of(chain.shape).0, level);
         let (key, step) = (&chain.name, chain.sent);
         actor.begin(level, MicroOp::Add { key: key.clone(), amount: amount(step) })?;
-        let error = match chain.shape {
-            Shape::Set => keyspace.set_add(key, name(step)).await.err(),
-            Shape::Map => keyspace.map_put(key, name(step), "1").await.err(),
-            Shape::Counter => keyspace.add(key, amount(step)).await.err(),
-            Shape::Registers => {
-                keyspace.put(register_key(key, step), bytes_of(amount(step))).await.err()
-            }
+        let write = match chain.shape {
+            Shape::Set => Operation::set_add(key, name(step)),
+            Shape::Map => Operation::map_put(key, name(step), "1"),
+            Shape::Counter => Operation::add(key, amount(step)),
+            Shape::Registers => Operation::put(register_key(key, step), bytes_of(amount(step))),
+        };
+        has_committed = level != Level::Causal && actor.random.random_ratio(2, 3);
+        let error = match has_committed {
+            true => Box::pin(commit(&actor, &keyspace, key, write)).await.err(),
+            false => Box::pin(keyspace.batch(vec![write])).await.pop().and_then(Result::err),
         };
         chain.sent += 1;
         actor.end(error.as_ref(), &[Record::Steps(chain.clone())])?;
         if error.is_some() {
             break;
         }
+        if has_committed {
+            actor.shared.target.on_commit(&actor.region);
+            Box::pin(reader::ensure_step(&actor, &chain, step)).await?;
+        }
     }
     Ok(chain.sent)
+}
+
+/// Writes a step together with a key in another keyspace, which is no part of the chain.
+async fn commit(
+    actor: &Actor,
+    keyspace: &Keyspace,
+    chain: &str,
+    step: Operation,
+) -> latitude_client::Result<()> {
+    let shape =
+        if keyspace.name() == keyspace_of(Shape::Counter).0 { Shape::Set } else { Shape::Counter };
+    let (other, key) =
+        (actor.keyspace(keyspace_of(shape).0, Level::Strict), format!("{chain}-beside"));
+    let beside =
+        if shape == Shape::Set { Operation::set_add(key, "1") } else { Operation::add(key, 1) };
+    let commit = Commit::new()
+        .on(keyspace, Transaction::new().write(step))
+        .on(&other, Transaction::new().write(beside));
+    keyspace.commit(commit).await.map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use latitude_checker::causes::{Chain, Reply, Shape, Steps, name, register_key};
 use latitude_checker::history::Value;
 use latitude_client::{
@@ -99,6 +99,23 @@ pub(super) async fn follow(
         }
         Box::pin(reader.receive_events()).await?;
     }
+}
+
+/// Checks that a session reads the step that it has just committed, unless the read fails.
+pub(super) async fn ensure_step(actor: &Actor, chain: &Chain, step: u32) -> Result<()> {
+    let key = match chain.shape {
+        Shape::Registers => register_key(&chain.name, step),
+        Shape::Set | Shape::Map | Shape::Counter => chain.name.clone(),
+    };
+    let keyspace = actor.keyspace(keyspace_of(chain.shape).0, Level::Causal);
+    if let Ok(answer) = keyspace.get_entry(&key).await {
+        let shown = steps_in(&answer.value)?;
+        ensure!(
+            shown.contains(step),
+            "a causal get of {key} shows {shown:?}, without the session's commit of step {step}"
+        );
+    }
+    Ok(())
 }
 
 impl Reader {
