@@ -38,9 +38,6 @@ use super::sessions::admit_session;
 use super::{Kv, meters, router};
 use crate::host::clock::with_deadline;
 
-/// The most recently used ranges that the cut of a function confirms in advance.
-const USED_MAX: usize = 8;
-
 /// Serves a command with a moment. Boxed, because it calls the router that calls it.
 pub(super) fn read<'a>(
     kv: &'a Kv,
@@ -204,10 +201,7 @@ impl Read<'_> {
         if !moment.needs_cut() {
             return Ok(());
         }
-        let mut reach = self.reach(moment.caller)?;
-        if moment.caller == Caller::Function {
-            reach.likely.extend(self.used_beside(&reach.needed));
-        }
+        let reach = self.reach(moment.caller)?;
         Box::pin(cut::take(self.kv, moment, &reach, self.give_up)).await
     }
 
@@ -231,18 +225,6 @@ impl Read<'_> {
         };
         needed.extend(likely.drain(..certain));
         Ok(Reach { keyspace, needed, likely, is_complete: false })
-    }
-
-    /// The ranges of the keyspace that functions have read last, and that share a leader with these. Confirming them with
-    /// the cut takes no longer, and spares the function's later reads a round trip.
-    fn used_beside(&self, needed: &[Arc<RangeRecord>]) -> Vec<Arc<RangeRecord>> {
-        let (kv, directory) = (self.kv, self.kv.cluster.catalog.current());
-        let leaders: BTreeSet<_> = needed.iter().map(|range| cut::leader_of(kv, range)).collect();
-        let used = kv.used_ranges.list(Instant::now()).into_iter().rev();
-        let beside = used.filter_map(|range| directory.range(range)).filter(|range| {
-            range.keyspace == self.keyspace.id && leaders.contains(&cut::leader_of(kv, range))
-        });
-        beside.take(USED_MAX).cloned().collect()
     }
 
     /// A recovery may lose rows that the function has read. A new keyspace may replace one that it has read.

@@ -27,7 +27,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument;
 
 use self::forward::Attempts;
-pub(super) use self::forward::forward_read;
 use self::local_replica::serve;
 use self::search::{Next, Search};
 use super::Kv;

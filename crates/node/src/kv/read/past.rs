@@ -24,7 +24,7 @@ const USED_FOR: Duration = Duration::from_secs(10);
 /// The most used ranges. It bounds the work of a first read.
 const USED_MAX: usize = 64;
 
-/// The ranges with a distant quorum that functions have read on this node, the latest last. The next function probably reads them too.
+/// The ranges that such functions have read on this node, the latest last. The next function probably reads them too.
 #[derive(Default)]
 pub(crate) struct UsedRanges(Mutex<VecDeque<(RangeId, Instant)>>);
 
@@ -38,7 +38,7 @@ impl UsedRanges {
         }
     }
 
-    pub(in crate::kv) fn list(&self, now: Instant) -> Vec<RangeId> {
+    fn list(&self, now: Instant) -> Vec<RangeId> {
         let used = self.0.lock();
         let recent = used.iter().filter(|(_, at)| now.saturating_duration_since(*at) < USED_FOR);
         recent.map(|(range, _)| *range).collect()
@@ -73,14 +73,16 @@ fn settled(first: Standing, others: &[Standing]) -> Timestamp {
 }
 
 impl Serving<'_> {
-    /// Whether this read may use the settled past. Later functions at both levels allow for its range.
+    /// Whether this read may use the settled past. If so, later functions allow for its range.
     pub(super) fn enter_past(&self, moment: &Moment) -> bool {
         // A session with local writes needs the last fold of each range. Near voters answer too fast for any gain.
-        let crosses_regions = self.handle.group.needs_other_region();
-        if crosses_regions {
+        let reads_past = moment.level() == Level::Sequential
+            && !moment.session().requires_folds()
+            && self.handle.group.needs_other_region();
+        if reads_past {
             self.kv.used_ranges.record(self.handle.id(), Instant::now());
         }
-        crosses_regions && moment.level() == Level::Sequential && !moment.session().requires_folds()
+        reads_past
     }
 
     /// The time at which to list a range that has reached the moment. `None`: at its last entry, as at strict.

@@ -13,7 +13,7 @@ use latitude_directory::RangeRecord;
 use latitude_probe::Mark;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Kind, NodeId, RangeId, Reason, Timestamp};
+use latitude_types::{Error, Kind, NodeId, Reason, Timestamp};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
@@ -138,19 +138,6 @@ impl<'a> Attempts<'a> {
         }
         bytes.into()
     }
-}
-
-/// Sends a read to the replica of a range on one node. `None` unless it succeeds in time.
-pub(in crate::kv) async fn forward_read(
-    cluster: &Cluster,
-    (target, range): (NodeId, RangeId),
-    command: &v1::Command,
-    until: Instant,
-) -> Option<v1::Reply> {
-    let _waiting = stages::begin_forward(target, range);
-    let encoded = Attempts::new(cluster, until).encode(command);
-    let answer = timeout_at(until, cluster.peers.forward(target, range, encoded, false)).await;
-    decode(cluster, target, answer.ok()?).ok()
 }
 
 /// Decodes the answer that a step has waited for. The births of later ids come from this node's clock, so it must pass

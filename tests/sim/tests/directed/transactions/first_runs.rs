@@ -171,25 +171,6 @@ fn a_first_run_sees_the_last_renewal_of_a_lock() {
 }
 
 #[test]
-fn a_near_leader_reads_its_keys_of_a_first_run_without_a_round() {
-    play(layout(9, 3), split_at(&["m"]), async |script| {
-        script.host.client.admin().pause_rebalancer(true).await?;
-        for (key, leader) in [("a", 1), ("z", 2)] {
-            script.lead(key, leader).await?;
-            script.strict().put(key, "new").await?;
-        }
-        let read = Operation::GetMany(wire::GetMany { keys: vec!["a".into(), "z".into()] });
-        let mut read = wire::Command { may_be_stale: true, ..command(Level::Strict, read) };
-        read.set_receipt(wire::ReceiptDetail::Full);
-        let reply = script.host.send(1, read).await?;
-        let Some(wire::reply::Result::GetMany(got)) = reply.result else { bail!("no keys") };
-        ensure!(got.results.iter().all(|got| got.value.as_ref().is_some_and(|it| it == "new")));
-        ensure!(reply.receipt.is_some_and(|receipt| receipt.as_of == 0), "it has taken a cut");
-        Ok(())
-    });
-}
-
-#[test]
 fn in_a_region_that_is_cut_off_a_transaction_fails_with_a_known_outcome() {
     between_regions(7, async |script, near, _| {
         script.on(move |cluster| cluster.isolate(near)).await;

@@ -1,11 +1,11 @@
 //! Reads keys without a round, for the first run of a transaction's function.
 //!
 //! The commit checks that each key is unchanged, so a stale result costs only another run. The read is an ordinary strict
-//! one unless all its keys pass these steps:
+//! one unless this node's replicas pass these steps for all its keys:
 //!
 //! | step | execution that it prevents |
 //! | --- | --- |
-//! | 1. The replica leads, or completes the quorum of a distant leader. A near leader reads its keys itself. | A near follower gets its entries in batches, so its rows are often old. A region that is cut off sends a commit whose outcome stays unknown. |
+//! | 1. The replica leads, or completes the quorum of a distant leader. | A near follower gets its entries in batches, so its rows are often old. A region that is cut off sends a commit whose outcome stays unknown. |
 //! | 2. It has the log entries of the session. | The function misses its session's write, and always runs twice. |
 //! | 3. Its base has the local writes that a strict read must see. | The commit requires no fold for the keys that were read. So it would overwrite an acknowledged put that the function has never seen. |
 //! | 4. It reads the base and decisions, but no local write. | The commit relies on a value that its condition does not cover. |
@@ -14,34 +14,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::join_all;
-use latitude_consensus::Transport;
 use latitude_consistency::Token;
-use latitude_directory::{KeyspaceRecord, RangeRecord};
+use latitude_directory::KeyspaceRecord;
 use latitude_range::{OriginState, VisibleDeltas};
-use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Key, KeySpan, Level, NodeId, RangeId, Timestamp};
+use latitude_types::{Key, KeySpan, Level, Timestamp};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Rewound, Rows};
 use crate::kv::at_moment::by_range;
-use crate::kv::deadlines::Wait;
-use crate::kv::get_many::{CONCURRENT_MAX, check_size};
-use crate::kv::read::cut;
+use crate::kv::get_many::check_size;
 use crate::kv::request::{Operation, Request};
-use crate::kv::router::forward_read;
 use crate::kv::serve::{Serving, internal};
 use crate::kv::{Kv, meters};
-use crate::replica::handle::Replica;
 use crate::streams::demand_of;
-
-/// How long a near leader may take, before the strict read looks for another.
-const LEADER_REPLY: Wait = Wait { fixed: Duration::from_millis(400), round_trips: 0 };
 
 /// Returns the results, and adds their dependencies to `session`. `None`: the request needs a strict read, which also
 /// reports any error.
@@ -52,98 +40,31 @@ pub(in crate::kv) async fn read_for_first_run(
     keys: &[Key],
     session: &mut Token,
 ) -> Option<Vec<v1::GetResult>> {
-    let (started, ranges) = (Instant::now(), by_range(kv, keyspace, keys).ok()?);
-    // Another node has sent these keys, or a client that has chosen this one as their leader.
-    let may_forward = (ranges.len() > 1 || !request.no_forward) && kv.has_new_tokens();
-    let mut parts = Vec::new();
-    for (range, keys) in &ranges {
-        let part =
-            Request { operation: Operation::GetMany { keys: keys.clone() }, ..request.clone() };
-        let handle = kv.replicas.get(range.id);
-        let is_current =
-            |handle: &Replica| Serving { kv, handle, request: &part, started }.may_skip_round();
-        let source = match handle.filter(is_current) {
-            Some(handle) => Source::Here(handle),
-            None => Source::Leader(near_leader(kv, range).filter(|_| may_forward)?, range.id),
-        };
-        parts.push((source, part, keys));
+    let (started, mut parts) = (Instant::now(), Vec::new());
+    for (range, keys) in by_range(kv, keyspace, keys).ok()? {
+        let part = Request { operation: Operation::GetMany { keys }, ..request.clone() };
+        let handle = kv.replicas.get(range.id)?;
+        if !(Serving { kv, handle: &handle, request: &part, started }).may_skip_round() {
+            return None;
+        }
+        parts.push((handle, part));
     }
     let (mut found, mut observed, mut bytes) = (BTreeMap::new(), session.clone(), 0);
-    for parts in parts.chunks(CONCURRENT_MAX) {
-        let reads = parts.iter().map(|(source, part, keys)| source.read(kv, keyspace, part, keys));
-        for ((.., keys), read) in parts.iter().zip(join_all(reads).await) {
-            let (v1::reply::Result::GetMany(many), shown) = read? else { return None };
-            bytes += many.encoded_len();
-            check_size(bytes).ok()?;
-            // After a split, a replica returns only the first keys.
-            found.extend(keys.iter().zip(many.results));
-            observed.join(&shown).ok()?;
-        }
+    for (handle, request) in &parts {
+        let Operation::GetMany { keys } = &request.operation else { return None };
+        let rows = Serving { kv, handle, request, started }.settled_rows(keys).await?;
+        let v1::reply::Result::GetMany(many) = rows.result else { return None };
+        bytes += many.encoded_len();
+        check_size(bytes).ok()?;
+        // After a split, a replica returns only the first keys.
+        found.extend(keys.iter().zip(many.results));
+        rows.observed.add_to(&mut observed);
     }
     let results: Vec<_> = keys.iter().map(|key| found.get(key).cloned()).collect::<Option<_>>()?;
     check_size(results.iter().map(v1::GetResult::encoded_len).sum()).ok()?;
-    for (source, request, _) in &parts {
-        if let Source::Here(handle) = source {
-            meters::count(kv, handle, request);
-        }
-    }
+    parts.iter().for_each(|(handle, request)| meters::count(kv, handle, request));
     *session = observed;
     Some(results)
-}
-
-/// The replica that reads the keys of one range.
-enum Source {
-    Here(Replica),
-    Leader(NodeId, RangeId),
-}
-
-/// The leader of a range, if it is another node of this region.
-fn near_leader(kv: &Kv, range: &RangeRecord) -> Option<NodeId> {
-    let cluster = &kv.cluster;
-    cut::leader_of(kv, range).filter(|leader| {
-        cluster.node() != Ok(*leader)
-            && !cluster.peers.is_in_other_region(*leader)
-            && !cluster.is_suspect(*leader)
-    })
-}
-
-impl Source {
-    /// Returns the result, and the token of a session that has read it.
-    async fn read(
-        &self,
-        kv: &Kv,
-        keyspace: &KeyspaceRecord,
-        request: &Request,
-        keys: &[Key],
-    ) -> Option<(v1::reply::Result, Token)> {
-        let session = request.session.as_ref()?;
-        match self {
-            Self::Here(handle) => {
-                let serving = Serving { kv, handle, request, started: Instant::now() };
-                let (rows, mut shown) =
-                    (serving.settled_rows(keys).await?, Token::new(session.cluster));
-                rows.observed.add_to(&mut shown);
-                Some((rows.result, shown))
-            }
-            Self::Leader(leader, range) => {
-                let keys = keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
-                let command = v1::Command {
-                    keyspace: keyspace.name.clone(),
-                    keyspace_id: keyspace.id.0,
-                    level: request.plan.level.to_wire(),
-                    receipt: v1::ReceiptDetail::None as i32,
-                    token: session.encode().into(),
-                    region: request.region.clone(),
-                    may_be_stale: true,
-                    operation: Some(v1::command::Operation::GetMany(v1::GetMany { keys })),
-                    ..v1::Command::default()
-                };
-                let until = request.deadline.min(LEADER_REPLY.deadline(&kv.cluster.peers));
-                let reply = forward_read(&kv.cluster, (*leader, *range), &command, until).await?;
-                Some((reply.result?, Token::decode(&reply.token).ok()?))
-            }
-        }
-    }
 }
 
 impl Serving<'_> {
