@@ -28,6 +28,8 @@ pub struct Decision {
     pub version: WriteTime,
     /// The origin timestamp of the transaction's last decision. No other delta lies between its decisions.
     pub last: Timestamp,
+    /// Distinguishes the transaction from another with the same id.
+    pub fingerprint: Option<u64>,
 }
 
 impl Decision {
@@ -36,7 +38,10 @@ impl Decision {
     /// A vote from after the version follows a recovery, which has lost the vote that was counted. If the record knows
     /// of a dropped keyspace, a settling node chooses the outcome, and has looked for decisions itself.
     pub(crate) fn ends(&self, record: &Record) -> bool {
-        record.committed.is_none() && record.voted.time < self.version.time && record.dropped == 0
+        record.committed.is_none()
+            && record.fingerprint == self.fingerprint
+            && record.voted.time < self.version.time
+            && record.dropped == 0
     }
 }
 

@@ -222,7 +222,11 @@ mod tests {
             key: Key::new(key).unwrap(),
             op: Op::Transact,
             id: OperationId { kind: OperationKind::Log, ..delta().id },
-            extensions: vec![Extension::decision(crate::Decision { version, last })],
+            extensions: vec![Extension::decision(crate::Decision {
+                version,
+                last,
+                fingerprint: Some(5),
+            })],
             ..delta()
         };
         decision.deps.seen.advance(NodeId(3).decisions(), Timestamp::from_ms(2));

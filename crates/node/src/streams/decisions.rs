@@ -47,11 +47,11 @@ impl Streams {
     /// and the dependencies, and this node must meet those.
     pub(crate) async fn decide(
         &self,
-        (id, version): (OperationId, WriteTime),
+        (id, fingerprint, version): (OperationId, Option<u64>, WriteTime),
         keys: Vec<DecidedKey>,
         deps: &Dependencies,
     ) -> Option<Timestamp> {
-        let (last, written) = self.queue_decisions((id, version), keys, deps)?;
+        let (last, written) = self.queue_decisions((id, fingerprint, version), keys, deps)?;
         self.inner.queued.notify_one();
         written.await.ok()?.ok().map(|()| last)
     }
@@ -59,7 +59,7 @@ impl Streams {
     /// The writer stores the whole queue in one batch, so one critical section makes the decisions atomic.
     fn queue_decisions(
         &self,
-        (id, version): (OperationId, WriteTime),
+        (id, fingerprint, version): (OperationId, Option<u64>, WriteTime),
         keys: Vec<DecidedKey>,
         deps: &Dependencies,
     ) -> Option<(Timestamp, Written)> {
@@ -88,7 +88,7 @@ impl Streams {
                 id,
                 level: Level::Causal,
                 removed_ids: Vec::new(),
-                extensions: vec![Extension::decision(Decision { version, last })],
+                extensions: vec![Extension::decision(Decision { version, last, fingerprint })],
                 deps: deps.clone(),
             };
             written = Some(self.enqueue(&mut state, delta));
@@ -98,12 +98,18 @@ impl Streams {
     }
 
     /// An unfolded decision of a transaction, in any range on this node.
-    pub(crate) fn decision_of(&self, coordinator: NodeId, id: &OperationId) -> Option<Arc<Delta>> {
+    pub(crate) fn decision_of(
+        &self,
+        coordinator: NodeId,
+        id: &OperationId,
+        fingerprint: Option<u64>,
+    ) -> Option<Arc<Delta>> {
         let state = self.state();
         let overlays = state.overlays.values();
         let held = overlays.flat_map(|it| it.of_origin(coordinator, id.birth, Timestamp::MAX));
         let mut all = held.chain(state.unclaimed.all());
-        all.find(|delta| delta.is_decision() && delta.id == *id).cloned()
+        let is_same = |decision: Decision| decision.fingerprint == fingerprint;
+        all.find(|delta| delta.id == *id && delta.decision().is_some_and(is_same)).cloned()
     }
 
     /// The decisions in `seen` that their streams have not made readable in `range`, or on this node if that is `None`.

@@ -12,7 +12,7 @@ use latitude_directory::{Directory, RangeRecord};
 use latitude_probe::InjectedBug;
 use latitude_range::{Origin, OriginState, Vote};
 use latitude_types::{
-    Dependencies, Key, KeyspaceId, OperationId, RangeId, SESSION_RANGES_MAX, WriteTime,
+    Dependencies, Key, KeyspaceId, NodeId, OperationId, RangeId, SESSION_RANGES_MAX, WriteTime,
 };
 use tokio::time::Instant;
 
@@ -33,6 +33,7 @@ pub(super) struct EarlyReply<'a> {
     kv: &'a Kv,
     commit: &'a Commit,
     id: OperationId,
+    fingerprint: Option<u64>,
     version: WriteTime,
     /// The log index of the vote in each range.
     votes: Vec<(RangeId, u64)>,
@@ -48,9 +49,13 @@ impl<'a> EarlyReply<'a> {
         round: &Round<'_>,
         version: WriteTime,
     ) -> Option<Self> {
-        // A nearer quorum would gain little. And its vote could be lost with one region, while the other ranges survive.
-        let directory = kv.cluster.catalog.current();
-        let gains = round.voted().all(|(_, voted)| needs_several_regions(&directory, voted.range));
+        let (directory, node) = (kv.cluster.catalog.current(), kv.cluster.node().ok()?);
+        let is_suited = round.voted().all(|(_, voted)| {
+            directory.range(voted.range).is_some_and(|range| {
+                needs_several_regions(&directory, range)
+                    && !has_near_replica(&directory, range, node)
+            })
+        });
         // Then all records name this node, and no other attempt stores decisions. A node that has asked this one for a
         // decision relies on that too.
         let is_first_attempt =
@@ -58,10 +63,11 @@ impl<'a> EarlyReply<'a> {
         let is_possible = (1..=WRITES_MAX).contains(&commit.writes.len())
             && commit.request.ack_replicas == 0
             && kv.has_new_tokens();
-        (gains && is_first_attempt && is_possible).then(|| Self {
+        (is_suited && is_first_attempt && is_possible).then(|| Self {
             kv,
             commit,
             id: round.id(),
+            fingerprint: round.fingerprint(),
             version,
             votes: round.voted().map(|(_, voted)| (voted.range, voted.index)).collect(),
             deps: round.deps_with_entries(),
@@ -82,7 +88,8 @@ impl<'a> EarlyReply<'a> {
         // An origin timestamp is above all causes (INV-2).
         let latest = self.deps.log_highest().time.max(self.deps.seen.highest());
         kv.host.clock.merge(latest.max(self.version.time)).await.ok()?;
-        let last = kv.streams.decide((self.id, self.version), keys, &self.deps).await?;
+        let last =
+            kv.streams.decide((self.id, self.fingerprint, self.version), keys, &self.deps).await?;
         self.deps.seen.advance(kv.cluster.node().ok()?.decisions(), last);
         Some(self.deps)
     }
@@ -134,11 +141,20 @@ impl<'a> EarlyReply<'a> {
     }
 }
 
-/// Whether no region has a quorum of a range's voters.
-fn needs_several_regions(directory: &Directory, range: RangeId) -> bool {
-    let Some(RangeRecord { voters, .. }) = directory.range(range).map(|range| &**range) else {
-        return false;
-    };
-    let regions = || voters.iter().map(|voter| directory.node(voter.node).map(|node| &node.region));
+/// Whether no region has a quorum of a range's voters. A nearer quorum would gain little. And its vote could be lost with
+/// one region, while the other ranges survive.
+fn needs_several_regions(directory: &Directory, RangeRecord { voters, .. }: &RangeRecord) -> bool {
+    let regions = || voters.iter().map(|voter| region_of(directory, voter.node));
     regions().all(|region| 2 * regions().filter(|other| *other == region).count() <= voters.len())
+}
+
+/// Whether another node of the coordinator's region has a replica of the range. It applies the vote a round trip later. If
+/// the region were cut off meanwhile, the decision would hide all later writes of the coordinator from it.
+fn has_near_replica(directory: &Directory, range: &RangeRecord, coordinator: NodeId) -> bool {
+    let region = region_of(directory, coordinator);
+    range.replicas().any(|it| it.node != coordinator && region_of(directory, it.node) == region)
+}
+
+fn region_of(directory: &Directory, node: NodeId) -> Option<&str> {
+    directory.node(node).map(|node| node.region.as_str())
 }

@@ -42,7 +42,7 @@ pub(super) enum Message {
     /// A step with its suffix, whose conditions [check reads](Call::checks_reads).
     StepAfterReads(Box<Call>, Vec<u8>, Room),
     /// To a coordinator, which returns its [decision](own_decision) if it has one.
-    DecisionOf(OperationId),
+    DecisionOf(OperationId, Option<u64>),
 }
 
 impl Message {
@@ -212,7 +212,7 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardEr
         }
         Message::IsRunning(id) => encode(&Ok::<_, Error>(kv.transactions.is_running(&id))),
         Message::IsProceeding(id) => encode(&Ok::<_, Error>(kv.transactions.is_proceeding(&id))),
-        Message::DecisionOf(id) => encode(&own_decision(kv, id)),
+        Message::DecisionOf(id, fingerprint) => encode(&own_decision(kv, id, fingerprint)),
         Message::Relay { target, message } => {
             let response = relay::forward(kv, target, message.into()).await;
             response.unwrap_or_else(|error| encode(&Err::<(), _>(error)))

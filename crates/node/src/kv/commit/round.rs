@@ -101,6 +101,10 @@ impl<'a> Round<'a> {
         self.header.id
     }
 
+    pub(super) fn fingerprint(&self) -> Option<u64> {
+        self.header.fingerprint
+    }
+
     /// The deadline of a round that begins now and has no client.
     pub(super) fn deadline(&self) -> Instant {
         ROUND.deadline(&self.kv.cluster.peers)

@@ -110,7 +110,7 @@ async fn find_decision(
     if record.attempt.reads.is_read_only || !kv.has_new_tokens() {
         return Ok(None);
     }
-    let here = stored_decision(kv, coordinator, record.id);
+    let here = stored_decision(kv, coordinator, record.id, record.fingerprint);
     let may_answer = directory.node(coordinator).is_some() && !directory.is_gone(coordinator);
     if here.is_some()
         || !has_dropped_keyspace
@@ -120,8 +120,11 @@ async fn find_decision(
         return Ok(here);
     }
     let answer = match kv.cluster.node() == Ok(coordinator) {
-        true => own_decision(kv, record.id),
-        false => ask_coordinator(kv, coordinator, Message::DecisionOf(record.id)).await,
+        true => own_decision(kv, record.id, record.fingerprint),
+        false => {
+            ask_coordinator(kv, coordinator, Message::DecisionOf(record.id, record.fingerprint))
+                .await
+        }
     };
     answer.map_err(|error| {
         let message = format!(
@@ -135,15 +138,24 @@ async fn find_decision(
 
 /// The unfolded decision of a transaction that this node has coordinated. If there is none, it will store none: a
 /// later attempt finds an earlier vote. A folded decision has committed its record, which an Ask finds.
-pub(super) fn own_decision(kv: &Kv, id: OperationId) -> Result<Option<Decided>, Error> {
+pub(super) fn own_decision(
+    kv: &Kv,
+    id: OperationId,
+    fingerprint: Option<u64>,
+) -> Result<Option<Decided>, Error> {
     if kv.transactions.is_running(&id) {
         return Err(Error::new(Reason::ReplicaBehind, "it still works on the transaction"));
     }
-    Ok(stored_decision(kv, kv.cluster.node()?, id))
+    Ok(stored_decision(kv, kv.cluster.node()?, id, fingerprint))
 }
 
-fn stored_decision(kv: &Kv, coordinator: NodeId, id: OperationId) -> Option<Decided> {
-    let delta = kv.streams.decision_of(coordinator, &id)?;
+fn stored_decision(
+    kv: &Kv,
+    coordinator: NodeId,
+    id: OperationId,
+    fingerprint: Option<u64>,
+) -> Option<Decided> {
+    let delta = kv.streams.decision_of(coordinator, &id, fingerprint)?;
     Some((delta.decision()?.version, delta.deps.clone()))
 }
 

@@ -29,10 +29,12 @@ pub(super) fn new_deltas(
         return Ok(None);
     }
     check_origin(handle)?;
-    let locks = Arc::clone(&handle.group.locks().borrow());
+    // The locks are read after the visible deltas, so that they have the record of each causal decision.
+    let is_open =
+        |id| handle.group.locks().borrow().record(&id).is_some_and(|it| it.committed.is_none());
     let is_wanted = |delta: &Delta| {
         // Without an open record, a decision changes no row. The buffer gets the Finish.
-        if delta.is_decision() && locks.record(&delta.id).is_none_or(|it| it.committed.is_some()) {
+        if delta.is_decision() && !is_open(delta.id) {
             return false;
         }
         let key = delta.key.as_bytes();

@@ -119,7 +119,9 @@ fn a_session_reads_its_commit_and_writes_on_in_a_cut_just_after_the_reply() {
                 // The decisions are durable.
                 script.on(|cluster| cluster.crash(2, Crash::PowerLost)).await;
                 script.on(|cluster| cluster.restart(2)).await;
+                // Without peers, its start waits for the check of its clock.
                 sleep(3 * SECOND).await;
+                script.send(2, Level::Eventual, get("b")).await?;
             }
         }
         script.on(|cluster| cluster.heal()).await;
@@ -230,9 +232,10 @@ fn a_stuck_transaction_of_the_same_coordinator_delays_no_session() {
     });
 }
 
-/// Plays a script with six nodes. [`OTHER`] is on the last three, and the script gets its range.
+/// Plays a script with six nodes. [`OTHER`] is on the last three, outside the region of n3. The script gets its range.
 fn with_other_nodes(seed: u64, script: impl AsyncFnOnce(&Script, RangeId) -> Result<()> + 'static) {
-    let layout = Layout { nodes: 6, ..equidistant(seed).with_coarse_ticks() };
+    let regions = ["ap", "eu", "us", "ap", "eu", "sa"].map(String::from).into();
+    let layout = Layout { nodes: 6, regions, ..equidistant(seed).with_coarse_ticks() };
     far_apart_in(layout, wire::ValueType::Counter, async move |played| {
         let admin = played.host.client.admin();
         let (name, split_at) = (OTHER.into(), Vec::new());
@@ -241,10 +244,9 @@ fn with_other_nodes(seed: u64, script: impl AsyncFnOnce(&Script, RangeId) -> Res
             .await?;
         let status = admin.ranges(OTHER).await?.remove(0);
         let range = RangeId(status.range_id);
-        for node in status.replicas.iter().map(|replica| replica.node).filter(|node| *node <= 3) {
-            ensure!(
-                admin.move_replica(range, NodeId(node), NodeId(node + 3), 60 * SECOND).await?.done
-            );
+        let has = |node: &u32| status.replicas.iter().any(|replica| replica.node == *node);
+        for (from, to) in (1..=3).filter(has).zip((4..=6).filter(|node| !has(node))) {
+            ensure!(admin.move_replica(range, NodeId(from), NodeId(to), 60 * SECOND).await?.done);
         }
         admin.transfer_leader(range, NodeId(6)).await?;
         sleep(3 * SECOND).await;
@@ -342,6 +344,35 @@ fn a_vote_that_one_region_could_lose_makes_the_reply_wait_for_the_finish() {
         script.on(|cluster| cluster.crash(3, Crash::PowerLost)).await;
         ensure_sums(script, &[("a", 1)]).await
     });
+}
+
+#[test]
+fn a_cut_just_after_a_commit_hides_no_later_write_within_its_region() {
+    let layout = Layout { nodes: 5, ..equidistant(16).with_coarse_ticks() };
+    let place = [("ap", 2), ("eu", 2), ("us", 1)]
+        .map(|(region, replicas)| wire::RegionReplicas { region: region.into(), replicas });
+    play(
+        layout,
+        wire::CreateKeyspaceRequest { place: place.into(), ..counters() },
+        async |script| {
+            let client = script.host.name().clone();
+            script.on(move |cluster| cluster.place_near_all_nodes(&client)).await;
+            script.lead("a", 1).await?;
+            script.lead("x", 1).await?;
+            warm_up(script).await?;
+            script.host.send(2, add_to_two()).await?;
+            // n5 is in the region of n2.
+            for (inside, outside) in
+                [2, 5].into_iter().flat_map(|it| [1, 3, 4].map(|other| (it, other)))
+            {
+                script.on(move |cluster| cluster.partition(inside, outside)).await;
+            }
+            script.send(2, Level::Causal, increment("b")).await?;
+            sleep(SECOND).await;
+            ensure!(sum(&script.send(5, Level::Causal, get("b")).await?)? == 1);
+            Ok(())
+        },
+    );
 }
 
 #[test]
