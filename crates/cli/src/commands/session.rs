@@ -58,6 +58,7 @@ The output has these lines:
   clock              the highest node clock that the session has observed
   session timestamp  its position in the order of strict and sequential operations
   log                the last Raft log entry that it depends on, per range
+  commits            the last transaction that it has seen before its keys were unlocked, per node
   seen               the last local (causal or eventual) write that it depends on, per node
   own writes         its own last local write, per node
   read               the last local write that it has read before its fold, per node
@@ -124,12 +125,11 @@ fn session_text(token: &Token) -> String {
     }
     add_line("log, others", stamp(deps.floors.common()));
     let (seen, commits) = writes_and_commits(&deps.seen);
-    for (label, positions) in [
-        ("seen", &seen),
-        ("commits", &commits),
-        ("own writes", token.own()),
-        ("read", token.read()),
-    ] {
+    for (node, position) in &commits.by_node {
+        add_line("commits", format!("{node} {}", time(*position)));
+    }
+    for (label, positions) in [("seen", &seen), ("own writes", token.own()), ("read", token.read())]
+    {
         for (node, position) in &positions.by_node {
             add_line(label, format!("{node} {}", time(*position)));
         }

@@ -216,8 +216,9 @@ impl TxnArgs {
             if part.conditions.len() + part.bounds.len() > 0 {
                 parts.push(part);
             } else if self.in_keyspace.contains(name) {
-                let message =
-                    format!("no condition or write follows --in {name}: put it before them");
+                let message = format!(
+                    "no condition or write follows --in {name}: the flag applies to those after it"
+                );
                 return Err(Failure::Usage(message));
             }
         }
