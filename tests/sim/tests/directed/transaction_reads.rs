@@ -624,8 +624,9 @@ fn a_region_that_is_cut_off_with_a_lock_serves_causal_and_eventual_requests() {
         });
         // The coordinator may miss the reply to a Finish.
         tokio::join!(Box::pin(commit(script, nodes.coordinator, TRANSFER)), cut_off).1?;
+        // `x` is still locked there, but its decision has arrived.
         for level in [Level::Causal, Level::Eventual] {
-            expect(script, nodes.a, command(level, get_many(&["a", "x"])), "new old").await?;
+            expect(script, nodes.a, command(level, get_many(&["a", "x"])), "new new").await?;
         }
         ensure_local_levels_pass(script, nodes.a, "x").await?;
         // The node now knows that it is cut off, and has tried to settle the transaction.
