@@ -107,10 +107,13 @@ async fn an_upgrade_and_a_rollback_node_by_node_let_no_error_reach_a_caller() ->
         scans::work(&fixture).await.with_context(|| format!("with {program:?}"))?;
     }
 
+    // With a decision in its store, the release would exit before its peers can refuse it.
+    let paused = commits.await?;
     ensure!(admin(first, "upgrade finish", 0)?.contains("Feature level 10 is enabled."));
     ensure!(!admin(first, "status --wait 2m", 0)?.contains("admin upgrade finish"));
     install(released.as_ref())?;
     is_refused(&fixture, &mut load, 2).await?;
+    let commits = paused.repeat();
     install(&binary()?)?;
     fixture.cluster().node(2).start().await?;
     admin(fixture.cluster().node(2), "status --wait 2m", 0)?;

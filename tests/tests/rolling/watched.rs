@@ -42,13 +42,13 @@ impl WatchedCommits {
     }
 
     /// Commits in the background until the returned future is awaited.
-    pub(super) fn repeat(mut self) -> impl Future<Output = Result<()>> {
+    pub(super) fn repeat(mut self) -> impl Future<Output = Result<Self>> {
         let (stop, mut stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             while timeout(Duration::from_millis(50), &mut stopped).await.is_err() {
                 self.commit().await?;
             }
-            self.commit().await
+            self.commit().await.map(|()| self)
         });
         async move {
             drop(stop);
