@@ -35,8 +35,8 @@ pub struct Decision {
 impl Decision {
     /// Whether the record waits for this outcome.
     ///
-    /// A vote from after the version follows a recovery, which has lost the vote that was counted. If the record knows
-    /// of a dropped keyspace, a settling node chooses the outcome, and has looked for decisions itself.
+    /// A vote that is later than the version was cast after a recovery, so the coordinator has not counted it. If the record
+    /// lists a dropped keyspace, the node that settles the transaction chooses its outcome. That node checks for decisions first.
     pub(crate) fn ends(&self, record: &Record) -> bool {
         record.committed.is_none()
             && record.fingerprint == self.fingerprint
