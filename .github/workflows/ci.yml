@@ -26,6 +26,13 @@ jobs:
         with:
           go-version: "1.27"
           cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
       # The test of S3 backups installs its server with micromamba.
       - uses: mamba-org/setup-micromamba@v3
         with:

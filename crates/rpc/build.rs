@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".latitude.v1.Transact", "crate::keys::Transact")
         // Most receipts have no stages, and each future of a request holds several receipts.
         .boxed(".latitude.v1.Receipt.stages")
+        .boxed(".latitude.v1.Event.detail")
         .compile_fds(descriptors)?;
     Ok(())
 }

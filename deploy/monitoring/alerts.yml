@@ -219,8 +219,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.place }}{{ $labels.consumer }} loses its deletions in {{ $value | humanizeDuration }}"
-          description: "It must then read all keys again. Run it, remove it, or raise --keep-deletes."
+          summary: "{{ $labels.place }}{{ $labels.consumer }} loses its deletions or changes in {{ $value | humanizeDuration }}"
+          description: "It must then read all keys again. Run it, remove it, or raise --keep-deletes or --keep-changes."
       - alert: LatitudeFailures
         expr: |
           sum by (instance) (rate(latitude_operations_total{result=~"INTERNAL|NO_QUORUM|NO_LEADER|DEADLINE_EXCEEDED|TOO_MANY_REQUESTS|UNFOLDED_QUOTA"}[5m]))

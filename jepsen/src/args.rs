@@ -72,9 +72,12 @@ pub(crate) struct Args {
     /// at one node. Watchers do not count towards --rate
     #[arg(long, value_name = "SECONDS", default_value = "0.1", default_value_if("soak", "true", "0.5"), value_parser = seconds)]
     pub watch_every: Duration,
-    /// Split a range at this interval, in seconds, even during faults [default: never]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Split a range at this interval, in seconds, even during faults [default: never, or 20 in a soak run]
+    #[arg(long, value_name = "SECONDS", default_value_if("soak", "true", "20"), value_parser = seconds)]
     pub split_every: Option<Duration>,
+    /// Merge two ranges between one split and the next. A soak run does this too
+    #[arg(long, requires = "split_every")]
+    pub merges: bool,
     /// Random seed for the order and the targets of the faults [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,

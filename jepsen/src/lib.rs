@@ -15,6 +15,7 @@
 mod availability;
 mod bank;
 pub mod bed;
+mod bounds;
 pub mod bulk;
 pub mod edn;
 mod handover;

@@ -93,6 +93,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         served_within: args.served_within,
         watch_every: args.watch_every,
         split_every: args.split_every,
+        merges: args.merges || args.soak,
         rate: f64::from(args.rate),
         clients: args.clients.map(usize::from),
         seed: args.seed.unwrap_or_default(),

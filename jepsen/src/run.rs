@@ -5,24 +5,23 @@
 //!         begin   end ─▶ every node is live
 //! ```
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use latitude_checker::History;
 use latitude_client::{Client, Reason, wire};
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::availability::{self, Probes};
 use crate::bed::Bed;
+use crate::bounds::{Changes, change_bounds};
 use crate::handover::Handover;
 use crate::judge::{Check, Finding, judge};
-use crate::load::{Finished, GROUP_SEPARATOR, Load, LoadSize, Workload, random_account, unserved};
+use crate::load::{Finished, GROUP_SEPARATOR, Load, LoadSize, Workload, unserved};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
@@ -34,9 +33,6 @@ const SLOW_RECOVERY: Duration = Duration::from_secs(10);
 
 /// The time between two samples of resource usage in a run without faults.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The timeout of one split request.
-const SPLIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a run.
 #[derive(Clone, Debug)]
@@ -67,6 +63,8 @@ pub struct Plan {
     pub watch_every: Duration,
     /// The time between two splits. `None`: no range is split.
     pub split_every: Option<Duration>,
+    /// Whether two ranges merge between one split and the next.
+    pub merges: bool,
     /// The maximum operations per second for each workload.
     pub rate: f64,
     /// The number of clients for each workload. `None` uses the workload's default.
@@ -157,13 +155,13 @@ pub async fn run(
             }
         }
     };
-    let mut splits = 0;
+    let mut changes = Changes::default();
     let mut recovered = tokio::select! {
         recovered = faults => recovered?,
-        never = split_ranges(target, plan, &mut splits) => match never {},
+        never = change_bounds(target, plan, &mut changes) => match never {},
     };
     if plan.split_every.is_some() {
-        progress(format!("{:>4} s  {splits} ranges were split", started.elapsed().as_secs()));
+        progress(format!("{:>4} s  {changes}", started.elapsed().as_secs()));
     }
     if let Some(bed) = bed
         && !matches!(recovered, Finding::Broken(_))
@@ -180,24 +178,6 @@ pub async fn run(
         results.push(end(load, target, time_limit).await);
     }
     Ok(RunResult { results, recovered, available })
-}
-
-/// Splits the workloads' ranges at random keys, and counts the splits that were confirmed.
-async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallible {
-    let mut random = SmallRng::seed_from_u64(plan.seed);
-    while let Some((pause, workload)) = plan.split_every.zip(plan.workloads.choose(&mut random)) {
-        sleep(pause).await;
-        let key = match workload {
-            // The cluster must move such a split to the start of the account's group.
-            Workload::Transfers if random.random() => random_account(&mut random).into_bytes(),
-            _ => vec![random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')],
-        };
-        // A split may fail, because the range has no leader or is moving.
-        let split =
-            timeout(SPLIT_TIMEOUT, target.any().admin().split_range(workload.name(), key)).await;
-        *count += u32::from(matches!(split, Ok(Ok(split)) if split.created));
-    }
-    std::future::pending().await
 }
 
 /// Injects one fault after another, until the time runs out or the cluster fails to recover.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use latitude_client::{Client, Net, RangeId, Tcp, wire};
+use latitude_client::{Client, Net, Tcp, wire};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -149,10 +149,9 @@ impl Target {
         .await?;
         let admin = self.any().admin();
         for range in admin.ranges(keyspace).await? {
-            let range = RangeId(range.range_id);
             // An audit is incomplete while a replica moves, so retry it.
             let audit = eventually("all replicas are compared", time_limit, async || {
-                let audit = admin.audit(range, Some(time_limit)).await?;
+                let audit = admin.audit_listed(&range, Some(time_limit)).await?;
                 ensure!(audit.verdict() != wire::AuditVerdict::Incomplete, "{audit:?}");
                 Ok(audit)
             });

@@ -1,10 +1,10 @@
-//! Runs the workloads for causes, expiry, locks, watches and transactions together, with a killed node and splits.
+//! Runs the workloads for causes, expiry, locks, watches and transactions together, with a killed node, splits and merges.
 
 use std::process::Command;
 
 /// A busy machine may recover slowly, and this test is not about recovery time.
 const RUN: &str = "--workload causes,expiry,locks,watch,transfers,txn-append,txn-bank --nemesis kill --nodes 3 --loopback \
-                   --split-every 1 --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
+                   --split-every 1 --merges --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
                    --served-within 60";
 
 fn harness(args: &[&str]) -> String {
@@ -46,4 +46,13 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
     let is_insert =
         |line: &str| ["Committed", "Scan", "Append"].iter().all(|word| line.contains(word));
     assert!(appends.lines().any(is_insert), "no transaction has scanned and inserted");
+}
+
+#[test]
+fn a_run_without_faults_alternates_splits_and_merges() {
+    let run = "--workload register --nemesis none --nodes 3 --regions 1 --loopback --split-every 0.2 --merges \
+               --rate 40 --time 8";
+    let output = harness(&Vec::from_iter(run.split_whitespace()));
+    assert!(output.contains("pairs merged"), "{output}");
+    assert!(!output.contains(" 0 ranges") && !output.contains(" 0 pairs"), "{output}");
 }

@@ -1,7 +1,8 @@
 """Ages a cluster whose live data stays the same, and fails if its costs do not level off. Needs Linux.
 
 Node 1 runs throughout, so it shows growing memory. Node 2 restarts in each round, so its tables have all its rows.
-The third node is replaced in each round. Exits with 1 if a cost grows, and with 2 if a step fails.
+The third node is replaced in each round. A second cluster then stores a time series.
+Exits with 1 if a cost grows, and with 2 if a step fails.
 """
 
 import argparse
@@ -18,6 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import series
 from cluster import Cluster, StepFailed
 
 KEYSPACES = 4
@@ -168,18 +170,28 @@ def main() -> int:
     parser.add_argument("program", help="the path of latitude")
     parser.add_argument("--rounds", type=int, default=20, help="at least 4 (default: 20)")
     parser.add_argument("--port", type=int, default=26000, help="node N listens on this port plus N (default: 26000)")
+    parser.add_argument(
+        "--series", type=int, default=300, help="seconds of the time series, at least 120 (default: 300)"
+    )
     args = parser.parse_args()
     program = shutil.which(args.program)
     if program is None:
         parser.error(f"{args.program} is not a program")
     if args.rounds < 4:
         parser.error("--rounds must be at least 4")
+    if args.series < 120:
+        parser.error("--series must be at least 120")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="latitude-ageing-"))
     print(f"Stores and logs are in {directory}, and stay there unless the run passes.", flush=True)
     try:
         with contextlib.closing(Cluster(os.path.abspath(program), directory, args.port)) as cluster:
             if not age(cluster, args.rounds):
+                return 1
+        (directory / "series").mkdir()
+        second = Cluster(os.path.abspath(program), directory / "series", args.port + 500, series.FLAGS)
+        with contextlib.closing(second):
+            if not series.levels_off(second, args.series):
                 return 1
     except (StepFailed, OSError, subprocess.TimeoutExpired) as error:
         print(f"error: {error}", file=sys.stderr)

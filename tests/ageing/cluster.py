@@ -6,6 +6,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,8 +51,8 @@ class Node:
 class Cluster:
     """The nodes by id. Node 1 founds the cluster, and the others join in the order of their ids."""
 
-    def __init__(self, program: str, directory: Path, port: int) -> None:
-        self.program, self.directory, self.port = program, directory, port
+    def __init__(self, program: str, directory: Path, port: int, flags: Sequence[str] = ()) -> None:
+        self.program, self.directory, self.port, self.flags = program, directory, port, [*SETTINGS, *flags]
         self.nodes: dict[int, Node] = {}
 
     def start(self, node_id: int) -> None:
@@ -60,7 +61,7 @@ class Cluster:
         command.append(f"--join=127.0.0.1:{self.port + 1}")
         log = store.with_suffix(".log")
         with log.open("wb") as output:
-            process = subprocess.Popen(command + SETTINGS, stdout=output, stderr=output, env=ENVIRONMENT)
+            process = subprocess.Popen(command + self.flags, stdout=output, stderr=output, env=ENVIRONMENT)
         self.nodes[node_id] = Node(address, store, process)
         # A reply from the port would prove nothing, because another cluster may own it.
         deadline = time.monotonic() + TIMEOUT_SECONDS

@@ -10,7 +10,10 @@ export PATH=$PATH:$TOOLS/bin
 
 compare_proto() {
     need_conda buf
-    buf breaking new/proto --against old/proto
+    # The last release had no Java options. The changelog has the upgrade step.
+    local new='"FILE_SAME_JAVA_MULTIPLE_FILES", "FILE_SAME_JAVA_OUTER_CLASSNAME", "FILE_SAME_JAVA_PACKAGE"'
+    local config="{\"version\": \"v1\", \"breaking\": {\"use\": [\"FILE\"], \"except\": [$new]}}"
+    (cd new/proto && buf breaking --against ../../old/proto --config "$config")
 }
 
 compare_openapi() {

@@ -143,7 +143,8 @@ impl Fixture {
         Ok(self.client(EU).admin().ranges(keyspace).await?)
     }
 
-    /// Waits until each of the three nodes leads at least a sixth of a keyspace's ranges.
+    /// Waits until each of the three nodes leads at least a sixth of a keyspace's ranges. The round trips must be
+    /// below 10 ms. From that distance on, the planner gathers the leaders in one region.
     ///
     /// # Errors
     /// If that does not happen in time.

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
-use latitude_client::Level;
+use latitude_client::{Level, Scan};
 use latitude_tests::cli::Cli;
 use latitude_tests::eventually;
 use latitude_tests::fixture::RunDir;
@@ -29,6 +29,7 @@ async fn commands_handle_files_scripts_and_prefixes() -> Result<()> {
     an_unknown_keyspace_or_region_is_named(&cli).await?;
     a_prefix_is_deleted_only_with_confirmation(&cli).await?;
     an_import_fails_if_its_keyspace_is_replaced(&cli, &node).await?;
+    rows_share_commands_and_a_refused_one_fails_alone(&cli, &node).await?;
     node.stop().await?;
     dir.discard();
     Ok(())
@@ -159,5 +160,26 @@ async fn an_import_fails_if_its_keyspace_is_replaced(cli: &Cli, node: &Single) -
     drop(import.child.stdin.take());
     import.exits(2).await?;
     ensure!(run(cli, 0, "scan -k replaced", b"").await?.is_empty(), "the new keyspace got a row");
+    Ok(())
+}
+
+async fn rows_share_commands_and_a_refused_one_fails_alone(cli: &Cli, node: &Single) -> Result<()> {
+    cli.ok("admin keyspace create bulk --default-level strict --value-limit 100").await?;
+    let row = |number| match number {
+        7 => format!("k{number:04}\t{}\n", "v".repeat(101)),
+        2000 => format!("k{number:04}\tv\texpires_at=2035-01-01T00:00:00Z\n"),
+        _ => format!("k{number:04}\tv\n"),
+    };
+    let rows: String = (0..3000).map(row).collect();
+    let import = "import - --format tsv -k bulk --on-error continue";
+    let report = run(cli, 2, import, rows.as_bytes()).await?;
+    ensure!(report.contains("2999 rows written") && report.contains("line 8"), "{report}");
+    let keyspace = node.client().keyspace("bulk");
+    let entries = keyspace.scan_entries(Scan::all().limit(3000)).await?.value.entries;
+    let expiring = entries.iter().filter(|entry| entry.expiry.is_some());
+    ensure!(entries.len() == 2999 && expiring.map(|entry| &entry.key[..]).eq([b"k2000"]));
+    // The keys of one commit have the same version.
+    let commands = entries.chunk_by(|one, next| one.version == next.version).count();
+    ensure!(commands < 1000, "{commands} commands");
     Ok(())
 }

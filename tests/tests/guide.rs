@@ -28,6 +28,7 @@ mod output;
 mod page;
 mod sdk;
 mod shell;
+mod sqlite;
 
 use std::path::Path;
 use std::process::Command;

@@ -99,7 +99,7 @@ async fn levels_hold_when_a_region_is_cut_off() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> Result<()> {
     const RUNS_OF_EACH: usize = 30;
-    let fixture = Fixture::three("litmus", Duration::from_millis(10)).await?;
+    let fixture = Fixture::three("litmus", Duration::from_millis(4)).await?;
     fixture.keyspace(KEYSPACE, RANGES).await?;
     fixture.leaders_spread(KEYSPACE).await?;
     let runs = litmus::Runs::start(&fixture, KEYSPACE, RUNS_OF_EACH);

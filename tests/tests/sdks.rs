@@ -18,12 +18,14 @@
 mod calls;
 mod distance;
 mod django;
+mod every_change;
 mod everyday;
 mod express;
 mod fixtures;
 mod guides;
 mod histories;
 mod install;
+mod locks;
 mod logins;
 mod outages;
 mod own_writes;

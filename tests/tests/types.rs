@@ -158,7 +158,8 @@ async fn wrong_types(cli: &Cli) -> Result<()> {
     for line in [
         "put k v -k counters",
         "cas k --expect-absent v -k counters",
-        "add k 1",
+        "reset k",
+        "put k v --keep-expiry -k notes",
         "add k 1 -k sets",
         "reset k -k maps",
         "set add k v -k maps",

@@ -1,6 +1,7 @@
 //! `cargo xtask docs`, which renders the manual with mdBook.
 
 mod book;
+mod links;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ const MDBOOK_VERSION: &str = "0.5.2";
 /// Renders the manual, and prints the path of its first page.
 pub(crate) fn docs(args: &[String]) -> Result<()> {
     let manual = match args {
-        [] => render(false)?,
+        [] => render(false).and_then(|manual| links::check(&manual).map(|()| manual))?,
         [flag] if flag == "--api" => render_with_api()?,
         _ => bail!("takes only --api, got `{}`", args.join(" ")),
     };
@@ -32,9 +33,31 @@ pub(crate) fn render_with_api() -> Result<PathBuf> {
     // An earlier `cargo doc` may have left other crates there.
     remove(&rustdoc)?;
     run(&mut cargo(&["doc", "--locked", "--no-deps", "--package", "latitude-client"]))?;
-    fs::rename(&rustdoc, manual.join("api"))
-        .with_context(|| format!("cannot move {}", rustdoc.display()))?;
+    let api = manual.join("api");
+    fs::rename(&rustdoc, &api).with_context(|| format!("cannot move {}", rustdoc.display()))?;
+    for page in links::pages(&api)? {
+        fs::write(&page, without_blanket_impls(fs::read_to_string(&page)?))?;
+    }
+    // The pages of help and settings link to it.
+    let start = r#"<meta http-equiv="refresh" content="0;url=latitude_client/index.html">"#;
+    fs::write(api.join("index.html"), start)?;
+    links::check(&manual)?;
     Ok(manual)
+}
+
+/// Removes the traits that other crates implement for every type. Their docs refer to pages that the manual lacks.
+fn without_blanket_impls(mut html: String) -> String {
+    for (start, ends) in [
+        (r##"<h3><a href="#blanket-implementations">"##, ["</section>", "<h3>"]),
+        (r#"<h2 id="blanket-implementations""#, ["<script", "</section></div></main>"]),
+    ] {
+        let Some(from) = html.find(start) else { continue };
+        let rest = from + start.len();
+        if let Some(length) = ends.iter().filter_map(|end| html[rest..].find(end)).min() {
+            html.replace_range(from..rest + length, "");
+        }
+    }
+    html
 }
 
 fn render(links_to_api: bool) -> Result<PathBuf> {

@@ -1,13 +1,13 @@
 //! Measures the figures of the manual on one build.
 //!
 //! ```text
-//!   part ─▶ latitude bench ─▶ target/figures/PART.jsonl ─┬─▶ tables ─▶ docs/performance.md
+//!   part ─▶ latitude bench ─▶ target/figures/PART.jsonl ─┬─▶ tables ─▶ docs/performance.md, benches/README.md
 //!                                                        ├─▶ chart ──▶ docs/images/regions.svg
 //!                                                        └─▶ floors ─▶ benches/floors.toml
 //! ```
 //!
 //! A part that has a file is not measured again, so an interrupted run resumes. After a fix, `--only` repeats the
-//! parts that it can affect, and the page names the commit of each part.
+//! parts that it can affect, and `benches/README.md` names the commit of each part.
 
 mod chart;
 mod floors;
@@ -29,6 +29,8 @@ use crate::run::build;
 const PAGE: &str = "docs/performance.md";
 /// The text of [`PAGE`], with a pair of markers for each table.
 const TEMPLATE: &str = include_str!("figures/page.template");
+/// The page with the table of commands. Only that table is generated; the rest of the page is written by hand.
+const COMMANDS: &str = "benches/README.md";
 const CHART: &str = "docs/images/regions.svg";
 
 /// Each part's name, and its arguments for `latitude bench`. [`Arguments::expand`] replaces the words in capitals.
@@ -89,7 +91,7 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
 
     let rows = Rows::load(&args.dir, &PARTS.map(|(name, _)| name))?;
     rewrite(PAGE, |_| fill(TEMPLATE, "conditions", &conditions))?;
-    let fill_page = |name: &str, text: &str| rewrite(PAGE, |page| fill(page, name, text));
+    let fill_page = |name: &str, text: &str| rewrite(page_of(name), |page| fill(page, name, text));
     for (name, render) in tables::ALL {
         // The table of another build must not remain on the page.
         let table = render(&rows).with_context(|| format!("the table `{name}`"));
@@ -104,9 +106,13 @@ pub(crate) fn figures(args: &[String]) -> Result<()> {
     let errors: Vec<_> = errors.map(|error| format!("{error:#}")).collect();
     ensure!(errors.is_empty(), "the figures are incomplete:\n  {}", errors.join("\n  "));
     println!(
-        "Wrote {PAGE}, {CHART} and {FLOORS}. Check that the page's text and the README still hold."
+        "Wrote {PAGE}, {COMMANDS}, {CHART} and {FLOORS}. Check that the page's text and the README still hold."
     );
     Ok(())
+}
+
+fn page_of(table: &str) -> &'static str {
+    if table == "commands" { COMMANDS } else { PAGE }
 }
 
 #[derive(Debug)]
@@ -191,7 +197,7 @@ fn conditions(latitude: &Path, etcd: &Path) -> Result<String> {
     let latitude = version(latitude)?;
     let etcd = version(etcd).context("install etcd, or pass --etcd PATH")?;
     let cores = thread::available_parallelism()?;
-    Ok(format!("`{latitude}` and {etcd} ran on one machine with {cores} cores.\n"))
+    Ok(format!("`{latitude}` and {etcd} shared a machine with {cores} cores.\n"))
 }
 
 fn commit(latitude: &Path) -> Result<String> {
@@ -263,9 +269,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_template_has_a_place_for_each_table() {
+    fn each_table_has_a_place_on_its_page() {
+        let commands = fs::read_to_string(root().join(COMMANDS)).unwrap();
         for (name, _) in tables::ALL {
-            assert!(fill(TEMPLATE, name, "a new table").unwrap().contains("a new table"));
+            let page = if page_of(name) == PAGE { TEMPLATE } else { commands.as_str() };
+            assert!(fill(page, name, "a new table").unwrap().contains("a new table"));
         }
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
 /// The main run of the fault harness: as many faults as fit into twelve minutes.
 const STANDARD: &str = "--workload append,counter,mixed,register,removes,set --time 720 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
-    leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
+    leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --merges --report target/jepsen.html";
 
 /// The run with more ranges than a row's dependencies name exactly. On loopback, links have wide-area delay.
 const WIDE: &str = "--workload mixed --ranges 64 --loopback --nodes 3 --time 180 --rate 40 --watch-every 0.5 \

@@ -1,4 +1,4 @@
-//! Checks the source of the SDKs in `sdk/`. Their conformance suite runs with the other tests.
+//! Checks the source of the SDKs in `sdk/`, of the Java client and of the matrix. The conformance suite runs with the other tests.
 
 use std::process::Command;
 
@@ -12,7 +12,9 @@ pub(crate) fn check() -> Result<()> {
     require_toolchains()?;
     python()?;
     npm::check("sdk/typescript")?;
-    go()
+    npm::check("benches/matrix")?;
+    go()?;
+    java()
 }
 
 /// Runs the unit tests of the Go SDK. Fails if the conformance suite lacks a toolchain.
@@ -46,11 +48,23 @@ fn require_toolchains() -> Result<()> {
 fn go() -> Result<()> {
     let dir = cargo::root().join("sdk/go");
     run(Command::new(dir.join("generate.sh")).arg("--check"))?;
-    let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args(["-l", "."]))?;
+    let unformatted = cargo::output(Command::new("gofmt").current_dir(&dir).args([
+        "-l",
+        ".",
+        "../../benches/matrix/driver.go",
+    ]))?;
     anyhow::ensure!(unformatted.trim().is_empty(), "run gofmt -w in sdk/go on:\n{unformatted}");
     let vet = |module| run(Command::new("go").current_dir(dir.join(module)).args(["vet", "./..."]));
     vet(".")?;
+    vet("../../benches/matrix")?;
     vet("latitudeotel")
+}
+
+fn java() -> Result<()> {
+    require("Java 25 and Maven 3.10, or later versions", Command::new("mvn").arg("--version"))?;
+    let mut maven = Command::new("mvn");
+    maven.current_dir(cargo::root().join("benches/ycsb"));
+    run(maven.args(["--batch-mode", "--quiet", "checkstyle:check", "compile"]))
 }
 
 /// Names a toolchain that is missing. Debian 12 has only versions that are too old.
@@ -77,12 +91,13 @@ fn python() -> Result<()> {
         "requirements-dev.txt",
     ])?;
     python(&["generate.py", "--check"])?;
-    // The ageing run has no configuration of its own, so ruff applies that of the working directory.
-    let ageing = "../../tests/ageing";
-    python(&["-m", "ruff", "format", "--no-cache", "--check", ".", ageing])?;
-    python(&["-m", "ruff", "check", "--no-cache", ".", ageing])?;
+    // The ageing run and the matrix have no configuration of their own, so ruff applies that of the working directory.
+    let (ageing, matrix) = ("../../tests/ageing", "../../benches/matrix");
+    python(&["-m", "ruff", "format", "--no-cache", "--check", ".", ageing, matrix])?;
+    python(&["-m", "ruff", "check", "--no-cache", ".", ageing, matrix])?;
     let cache = tools.join("mypy-cache");
     let cache = cache.to_str().context("the path is not UTF-8")?;
     python(&["-m", "mypy", "--cache-dir", cache])?;
+    python(&["-m", "mypy", "--cache-dir", cache, matrix])?;
     python(&["-m", "mypy", "--cache-dir", cache, ageing])
 }

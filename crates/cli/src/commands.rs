@@ -178,7 +178,7 @@ pub enum ClusterCommand {
     /// Campaign to be a leader, or follow the leader
     #[command(after_help = elect::EXAMPLES)]
     Elect(elect::ElectArgs),
-    /// Add to a counter, or subtract from it
+    /// Add to a counter or an integer, or subtract from it
     #[command(after_help = add::EXAMPLES)]
     Add(add::AddArgs),
     /// Reset a counter to zero
@@ -207,7 +207,7 @@ pub enum ClusterCommand {
     Explain(Box<explain::ExplainArgs>),
     /// Manage a cluster: status, keyspaces, nodes, ranges and users
     #[command(after_help = admin::EXAMPLES)]
-    Admin(admin::AdminArgs),
+    Admin(Box<admin::AdminArgs>),
 }
 
 impl ClusterCommand {
@@ -371,7 +371,7 @@ async fn dispatch(
         ClusterCommand::Import(args) => import::run(*args, context, output).await,
         ClusterCommand::Export(args) => export::run(*args, context, output).await,
         ClusterCommand::Explain(args) => explain::run(*args, context, output).await,
-        ClusterCommand::Admin(args) => admin::run(args, context, output).await,
+        ClusterCommand::Admin(args) => admin::run(*args, context, output).await,
     }
 }
 

@@ -37,7 +37,8 @@ Exit codes:
      bounds of `add` did not hold, `lock` or `elect` gave up waiting, `limit take` found too few
      tokens, `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
      `admin node can-stop` found the node needed, `backup list` found damage,
-     `admin settings` did not reach a node, `--partial` or `salvage` left out keys, or
+     `admin settings` did not reach a node, `admin purge` left places that only you can clear,
+     `--partial` or `salvage` left out keys, or
      `consumer list` found a consumer without progress. For `backup create`, `backup verify`,
      `restore` and `import`, it also means that the data is usable, but incomplete.
   2  The command or request is invalid, or the cluster's state does not allow it. Fix the cause

@@ -78,7 +78,10 @@ fn decode<R: Read + Unpin>(reader: R) -> io::Result<Source<Blocking<R>>> {
 }
 
 fn not_text() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "it is not text in UTF-8 or UTF-16")
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "it is not text in UTF-8, or in UTF-16 with a byte-order mark",
+    )
 }
 
 fn ready<T>(future: impl Future<Output = T>) -> T {

@@ -62,6 +62,9 @@ pub(crate) const VALUE_LEN_MAX: usize = 8 << 20;
 /// The maximum length of a valid line. The longest encoding of a byte has six characters (`\u0000` in JSON).
 pub(crate) const LINE_LEN_MAX: usize = 6 * (KEY_LEN_MAX + VALUE_LEN_MAX) + 4096;
 
+/// The most fields and elements in a row: as many as the JSON in the largest register can have.
+const PARTS_MAX: usize = VALUE_LEN_MAX / 2 + 1024;
+
 /// The name of the field, column or cell that has the time at which a key expires.
 pub(crate) const EXPIRES_AT: &str = "expires_at";
 
@@ -169,6 +172,9 @@ pub(crate) enum RowError {
         "the row exceeds the limit of {LINE_LEN_MAX} bytes: check for a missing newline or quote"
     )]
     TooLong,
+    /// The row has more than [`PARTS_MAX`] fields or elements.
+    #[error("the row has more than {PARTS_MAX} fields or elements: check for a missing newline")]
+    TooManyParts,
     /// The file ends before the row does.
     #[error("the file ends inside a row: it was truncated, or a closing bracket is missing")]
     Truncated,
@@ -188,6 +194,12 @@ pub(crate) enum RowError {
     /// The row repeats the column names.
     #[error("this row repeats the header, as in concatenated files: remove it")]
     RepeatedHeader,
+    /// A TSV file has the column names below its first row.
+    #[error(
+        "this line looks like a header, but the lines above it were read as rows: remove those lines and their keys, \
+         or write the first letter of this row as \\xNN"
+    )]
+    LateHeader,
     /// The line is not valid UTF-8.
     #[error(
         "byte {at} of the line is not valid UTF-8: set the file's encoding with --encoding, like windows-1252{}",
@@ -348,10 +360,10 @@ impl RowError {
     /// A stable, machine-readable name, like the reason of an error.
     pub(crate) fn name(&self) -> &'static str {
         match self {
-            Self::TooLong => "LINE_TOO_LONG",
+            Self::TooLong | Self::TooManyParts => "LINE_TOO_LONG",
             Self::Truncated => "LINE_CUT_OFF",
             Self::QuoteOpen | Self::StrayQuote { .. } => "LINE_QUOTE",
-            Self::RepeatedHeader => "LINE_HEADER",
+            Self::RepeatedHeader | Self::LateHeader => "LINE_HEADER",
             Self::NotUtf8 { .. } | Self::EscapedNotUtf8 => "LINE_NOT_UTF8",
             Self::NoTab | Self::TwoTabs => "LINE_TABS",
             Self::CarriageReturn => "LINE_CARRIAGE_RETURN",

@@ -1,6 +1,7 @@
 //! Parses and formats keys, values, versions and IDs for the command line.
 
 use std::fmt::Write;
+use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -8,7 +9,8 @@ use bytes::Bytes;
 pub(crate) use latitude_http::notation::date;
 use latitude_types::{Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use time::format_description::{self, OwnedFormatItem};
+use time::parsing::Parsed;
 
 /// Parses bytes from text or hexadecimal.
 pub(crate) fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
@@ -77,17 +79,21 @@ pub(crate) fn parse_date(text: &str) -> Option<u64> {
     Some(parse_unix_ms(text)?.clamp(0, LAST_MS).cast_unsigned())
 }
 
-/// Parses an RFC 3339 time to Unix milliseconds. The offset can also be `+0100` or `+01`, as `strftime` and PostgreSQL
-/// write it.
+/// RFC 3339, and the spellings of other programs that are as unambiguous: without seconds, or with a zone like
+/// `+0100`, `+01` or `UTC`, which may follow a space.
+static TIME_WITH_ZONE: LazyLock<OwnedFormatItem> = LazyLock::new(|| {
+    let format = "[year]-[month]-[day][first [T] [t] [ ]][hour]:[minute][optional [:[second][optional [.[subsecond]]]]]\
+        [optional [ ]]\
+        [first [Z] [z] [UTC] [GMT] [[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]]]";
+    format_description::parse_owned::<2>(format).expect("the format is valid")
+});
+
+/// Parses a date with a time and a zone to Unix milliseconds.
 pub(crate) fn parse_unix_ms(text: &str) -> Option<i64> {
-    let text = match text.rfind(['+', '-']).map(|sign| text.len() - sign) {
-        Some(3) => format!("{text}:00"),
-        Some(5) => {
-            text.split_at_checked(text.len() - 2).map(|(start, end)| format!("{start}:{end}"))?
-        }
-        _ => text.to_string(),
-    };
-    let nanos = OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp_nanos();
+    // The names of UTC set no offset.
+    let mut parsed = Parsed::new().with_offset_hour(0)?;
+    parsed.parse_item(text.as_bytes(), &*TIME_WITH_ZONE).ok().filter(|rest| rest.is_empty())?;
+    let nanos = OffsetDateTime::try_from(parsed).ok()?.unix_timestamp_nanos();
     nanos.div_euclid(1_000_000).try_into().ok()
 }
 
@@ -182,6 +188,34 @@ mod tests {
         ] {
             assert_eq!(date(unix_ms), text);
             assert_eq!(parse_date(text), Some(unix_ms));
+        }
+    }
+
+    #[test]
+    fn a_time_may_have_any_unambiguous_spelling() {
+        for text in [
+            "2030-01-31T12:00:00Z",
+            "2030-01-31t12:00:00.000z",
+            "2030-01-31T12:00Z",
+            "2030-01-31 12:00:00 UTC",
+            "2030-01-31 12:00 GMT",
+            "2030-01-31 13:00:00 +0100",
+            "2030-01-31 13:00:00+01",
+            "2030-01-31T11:30:00-00:30",
+            "2030-01-31T06:30:00.000000000 -05:30",
+        ] {
+            assert_eq!(parse_date(text), Some(1_896_091_200_000), "{text}");
+        }
+        for text in [
+            "2030-01-31",
+            "2030-01-31 12:00:00",
+            "2030-01-31 12:00 CST",
+            "2030-01-31 12:00 UTC+1",
+            "2030-01-31 12:00+010",
+            "2030-02-31 12:00Z",
+            "01/02/2030 12:00Z",
+        ] {
+            assert_eq!(parse_date(text), None, "{text}");
         }
     }
 

@@ -77,7 +77,7 @@ pub use api::keyspace::Keyspace;
 pub use api::scan::{Page, Scan};
 pub use api::transaction::{TransactOutcome, Transaction};
 pub use api::url::Url;
-pub use api::watch::{Changes, Event, Position, Watch, WatchBuilder};
+pub use api::watch::{ChangeDetail, Changes, Event, Position, Watch, WatchBuilder};
 pub use key_parts::{KeyPart, build_key, parse_key};
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};

@@ -66,7 +66,7 @@ async fn a_watch_opens_in_the_region_of_its_client_and_reports_each_kind_of_even
     assert!(matches!(
         &watch.next().await.unwrap().events[..],
         [
-            Event::Put { entry, merged: false },
+            Event::Put { entry, merged: false, .. },
             Event::Delete { expired: false, .. },
             Event::Delete { expired: true, changed: Timestamp(7), .. },
             Event::Reset { end: None, .. },

@@ -7,6 +7,7 @@ pub(crate) mod awaited;
 pub(crate) mod feed;
 pub(crate) mod floors;
 pub(crate) mod hints;
+pub(crate) mod merge;
 pub(crate) mod point_read;
 mod prefetch;
 pub(crate) mod spans;

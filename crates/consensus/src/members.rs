@@ -14,7 +14,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_range::Origin;
+use latitude_range::{Merging, Origin};
 use latitude_types::{CommitTimestamp, Epoch, KeySpan, KeyspaceId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
@@ -75,6 +75,8 @@ pub struct Origins {
     pub span: KeySpan,
     /// Its epoch at that time.
     pub epoch: Epoch,
+    /// Its latest attempt to merge.
+    pub merging: Option<Merging>,
     /// The origins.
     pub list: Vec<Origin>,
 }
@@ -132,6 +134,10 @@ impl Group {
         voters: Vec<BTreeSet<ReplicaId>>,
         learners: &BTreeSet<ReplicaId>,
     ) -> Result<(), MembersError> {
+        if self.freeze().is_some() {
+            // The quorums of a merged range must share a node with those of both halves.
+            return Err(MembersError("the range is merging".into()));
+        }
         let members: BTreeSet<_> = voters.iter().flatten().chain(learners).copied().collect();
         let conditions = [
             Precondition::CommittedLeaderId { committed_leader_id: leadership.leader_id() },

@@ -1,13 +1,13 @@
 //! The replicas of a node, and the dispatch of messages to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use latitude_types::{Generation, NodeId, RangeId};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -17,7 +17,7 @@ use crate::heartbeat::ALL_RANGES;
 use crate::quiet::{LiveNodes, Roster};
 use crate::snapshot::creation::Creation;
 
-/// How long the first vote request of a child range waits for its replica to open.
+/// How long the first vote request of a child or a merged range waits for its replica to open.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The replicas of a node, by range. Cheap to clone; clones share the registry.
@@ -28,6 +28,9 @@ pub struct Registry {
     /// The replicas that this node expects snapshots to create.
     expected: Arc<RwLock<BTreeMap<RangeId, Creation>>>,
     inserted: Arc<Notify>,
+    /// The ranges that frozen replicas may merge into, and whether a message for each has arrived.
+    unborn: Arc<Mutex<BTreeMap<RangeId, bool>>>,
+    born_elsewhere: Arc<Notify>,
 }
 
 /// Why a message reached no replica.
@@ -106,6 +109,20 @@ impl Registry {
         }
     }
 
+    /// Listens for the messages of the ranges that frozen replicas may merge into. Returns those that have had one, and so
+    /// exist on another node.
+    pub fn listen_for_merged(&self) -> BTreeSet<RangeId> {
+        let (mut unborn, groups) = (self.unborn.lock(), self.groups.read());
+        let ranges = groups.values().filter_map(|group| Some(group.freeze()?.into));
+        *unborn = ranges.map(|range| (range, unborn.get(&range) == Some(&true))).collect();
+        unborn.iter().filter(|(_, exists)| **exists).map(|(range, _)| *range).collect()
+    }
+
+    /// Resolves once the result of [`Self::listen_for_merged`] has grown since the last call.
+    pub async fn born_elsewhere(&self) {
+        self.born_elsewhere.notified().await;
+    }
+
     /// Allows a snapshot to create a replica from now on.
     pub fn expect(&self, creation: Creation) {
         let mut expected = self.expected.write();
@@ -139,6 +156,12 @@ impl Registry {
     {
         // Do not deliver a message that is addressed to another generation of this node's replica.
         let group = self.shared(range).filter(|group| group.replica().generation == generation);
+        if group.is_none()
+            && let Some(exists @ false) = self.unborn.lock().get_mut(&range)
+        {
+            *exists = true;
+            self.born_elsewhere.notify_one();
+        }
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let reply = match group {
             Some(group) => group.handle(sender, body).map_err(failed)?.boxed(),

@@ -75,7 +75,11 @@ test("a hot range lights up, and its hot key leads to its value", async () => {
   const load = cluster.load(cluster.nodes[1], () => "get open/kettle -k shop --level eventual");
   await busy(1).first().waitFor();
   assert.deepEqual([await busy(0).count(), await busy(2).count()], [0, 0]);
-  await region("Hot keys").getByRole("link", { name: "open/kettle" }).click();
+  // A phone shows the whole key.
+  await page.setViewportSize({ width: 400, height: 700 });
+  const hot = region("Hot keys").getByRole("link", { name: "open/kettle" });
+  assert.ok(await hot.evaluate((link) => link.offsetWidth >= link.firstElementChild.offsetWidth));
+  await hot.click();
   load.kill();
   await shows(region("causal"), "blue");
 });
@@ -84,7 +88,7 @@ test("a move appears, and so does a paused rebalancer", async () => {
   await cluster.run("admin keyspace create single --place eu=1");
   page = await open(browser, cluster.nodes[0], "ranges?keyspace=single");
   await signIn("watcher", PASSWORD);
-  await region("Moves").getByText("Loading…").waitFor({ state: "detached" });
+  await shows(region("Moves"), /No replica has moved yet|Started/);
   await cluster.run("admin keyspace set single --place us=1");
   await shows(region("Moves").getByRole("row"), /singlen1 → n2.*done/);
   await cluster.run("admin rebalancer pause");

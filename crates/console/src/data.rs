@@ -115,7 +115,7 @@ fn row_json(Row { key, value, typed, .. }: Row) -> Json {
     json!({ "key": one_line(&key), "value": shown, "cut": is_cut })
 }
 
-/// Lets the page compare values. Their texts would not do: they are cut, and a text can look like escaped bytes.
+/// Lets the page compare values. Their texts would not do: they are cut.
 fn digest(value: &TypedValue) -> u64 {
     let hasher = &mut DefaultHasher::new();
     match value {
@@ -164,8 +164,11 @@ fn truncate(value: TypedValue, mut room: usize) -> TypedValue {
 
 /// A register that is plain text stays as it is. Any other value has the lines and escapes of the command line.
 fn text_of(value: &TypedValue) -> String {
-    let is_plain =
-        |text: &&str| !text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\t'));
+    let is_plain = |text: &&str| {
+        // Every escaped register has one of these, so plain text never looks like one.
+        let looks_escaped = text.contains(r"\x") || text.contains(r"\r");
+        !looks_escaped && !text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\t'))
+    };
     if let TypedValue::Register(Some(bytes)) = value
         && let Some(text) = std::str::from_utf8(bytes).ok().filter(is_plain)
     {
@@ -199,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn values_with_the_same_text_have_different_digests() {
+    fn text_that_looks_like_an_escape_differs_from_its_byte() {
         let (binary, text) = (register("a\0"), register(r"a\x00"));
-        assert_eq!(text_of(&binary), text_of(&text));
+        assert_eq!([text_of(&binary), text_of(&text)], [r"a\x00", r"a\\x00"]);
         assert_ne!(digest(&binary), digest(&text));
     }
 

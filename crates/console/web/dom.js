@@ -1,4 +1,7 @@
 // Builds elements, and updates the page to match them. A string always becomes a text node, never markup.
+// Any string may quote a user's key, so its hidden characters are escaped.
+
+import { visible } from "./keys.js";
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
@@ -19,9 +22,11 @@ export function h(selector, attributes = {}, ...children) {
     : document.createElement(tag);
   if (classes.length > 0) element.setAttribute("class", classes.join(" "));
   for (const [name, value] of Object.entries(attributes)) {
-    if (value !== false && value !== undefined) element.setAttribute(name, value === true ? "" : String(value));
+    if (value === false || value === undefined) continue;
+    const text = value === true ? "" : String(value);
+    element.setAttribute(name, name === "title" ? visible(text) : text);
   }
-  element.append(...children.flat().map((child) => child || ""));
+  element.append(...children.flat().map((child) => (typeof child === "string" ? visible(child) : child || "")));
   return element;
 }
 

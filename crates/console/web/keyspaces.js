@@ -14,7 +14,7 @@ export function keyspaces() {
     const rows = all.slice(0, ROWS_MAX).map(({ keyspace, type, default_level, place, ranges }) => {
       const { bytes, served } = loads.get(keyspace) ?? {};
       return [
-        h("a.clipped", { href: href("ranges", { keyspace }) }, keyspace),
+        h("a.whole", { href: href("ranges", { keyspace }) }, keyspace),
         type,
         default_level ?? "strict",
         h("span.wraps", {}, place.map(({ region, replicas }) => `${region}=${replicas}`).join(", ") || "automatic"),
@@ -35,7 +35,7 @@ export function keyspaces() {
 /** @param {Status} status */
 export function backups(status) {
   const rows = status.backups.map(({ place, age_ms, overdue }) => [
-    h("span.clipped", { title: place }, place),
+    h("span.whole", {}, place),
     overdue ? h("span.badge.warn", {}, "overdue") : h("span.badge.good", {}, "on time"),
     age_ms === null ? NONE : duration(age_ms),
   ]);
@@ -45,7 +45,7 @@ export function backups(status) {
 /** @param {Status} status */
 export function consumers(status) {
   const rows = status.consumers.map(({ name, keyspace, lag_ms, running, failing }) => [
-    h("span.clipped", {}, name),
+    h("span.whole", {}, name),
     keyspace,
     h(
       running && !failing ? "span.badge.good" : "span.badge.warn",

@@ -80,7 +80,7 @@ function page() {
     h(
       isLost ? "main.lost" : "main",
       { id: `view-${view.name}` },
-      h("h1.unseen", {}, view.title),
+      h("h1.unseen", { tabindex: -1 }, view.title),
       view.draw(parameters),
     ),
   );
@@ -151,13 +151,54 @@ function onReply(error) {
   drawSoon();
 }
 
+/**
+ * Unlike a change of `location`, this causes no event.
+ * @param {string} address
+ */
+function setAddress(address) {
+  if (new URL(address, location.href).href !== location.href) history.pushState(null, "", address);
+}
+
+/** Draws the page after a link or a step in the history. Text that was typed but not sent would contradict it. */
+function arrive() {
+  draw();
+  for (const form of document.forms) if (form.id !== "login") form.reset();
+}
+
+/**
+ * Moves the focus and the window to a part of the view, or else to the view's start.
+ * @param {string} [id]
+ */
+function reveal(id = "") {
+  const part = document.getElementById(id) ?? document.querySelector("h1");
+  // The details of a range or a key are at the top of their view.
+  if (id === "list") part?.closest(".card")?.scrollIntoView();
+  else scrollTo(0, 0);
+  part?.focus();
+}
+
+/**
+ * A link to the current address counts too, although the browser would ignore it.
+ * @param {HTMLAnchorElement} link
+ */
+function follow(link) {
+  const isNewView = parse(link.hash).name !== parse(location.hash).name;
+  // The redraw may reuse the element for another link.
+  const [{ focus }, isInView] = [link.dataset, link.closest("main") !== null];
+  setAddress(link.hash);
+  arrive();
+  if (!isInView) scrollTo(0, 0);
+  else if (focus || isNewView) reveal(focus);
+}
+
 /** @param {HTMLFormElement} form */
 function submit(form) {
   const fields = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
   if (form.id !== "login") {
     const { name, parameters } = parse(form.dataset.href ?? "");
-    location.hash = href(name, { ...parameters, ...fields });
+    setAddress(href(name, { ...parameters, ...fields }));
     refresh();
+    draw();
   } else if (!login.isBusy) {
     void signIn(fields).then(draw);
     draw();
@@ -171,17 +212,22 @@ addEventListener("submit", (event) => {
 addEventListener("change", ({ target }) => {
   if (target instanceof HTMLSelectElement && target.form) submit(target.form);
 });
-addEventListener("click", ({ target }) => {
-  if (!(target instanceof Element && target.id === "sign-out")) return;
-  signOut("");
-  draw();
+addEventListener("click", (event) => {
+  if (!(event.target instanceof Element)) return;
+  const link = event.target.closest("a[href^='#']");
+  if (link instanceof HTMLAnchorElement && !(event.ctrlKey || event.metaKey || event.shiftKey || event.altKey)) {
+    event.preventDefault();
+    follow(link);
+  } else if (event.target.id === "sign-out") {
+    signOut("");
+    draw();
+  }
 });
 addEventListener("hashchange", ({ oldURL }) => {
   const [before, after] = [parse(new URL(oldURL).hash), parse(location.hash)];
-  draw();
-  // The details of a range or a key are at the top of their view.
+  arrive();
   const isNew = ["range", "key"].some((name) => before.parameters[name] !== after.parameters[name]);
-  if (isNew || before.name !== after.name) scrollTo(0, 0);
+  if (!login.isOpen && (isNew || before.name !== after.name)) reveal("details");
 });
 document.addEventListener("visibilitychange", drawSoon);
 setInterval(() => {

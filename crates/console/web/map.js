@@ -32,18 +32,41 @@ const running = (nodes, links) =>
   nodes.filter(({ node, live }) => live || links.some((link) => link.nodes.includes(node)));
 
 /**
- * @param {NodeStatus[]} members
- * @param {Link[]} links
- * @param {RoundTrip} between
+ * What lies between two groups of nodes. The map and the table of round trips both show this.
+ * @param {Group} from
+ * @param {Group} to
+ * @param {Link[]} allLinks
  */
-export function regionMap(members, links, between) {
-  const groups = [...new Set(members.map(({ region }) => region))].sort().map((name) => {
+export function connection(from, to, allLinks) {
+  const links = allLinks.filter(({ nodes }) => [from, to].every((end) => nodes.some((id) => holds(end, id))));
+  const total = from.nodes.length * to.nodes.length;
+  return {
+    links,
+    silentEnds: [from, to].filter(({ nodes }) => running(nodes, allLinks).length === 0).length,
+    isBroken: links.filter((link) => link.broken).length === total,
+    faults: links.length > 0 ? faultLines(links, total) : [],
+  };
+}
+
+/**
+ * The regions, in the order of their names.
+ * @param {NodeStatus[]} members
+ * @returns {Group[]}
+ */
+export function regionsOf(members) {
+  return [...new Set(members.map(({ region }) => region))].sort().map((name) => {
     const nodes = members.filter(({ region }) => region === name);
     const detail = nodes.length > 3 ? count(nodes.length, "node") : nodeList(nodes.map(({ node }) => node));
     return { name, detail, nodes };
   });
-  return draw(groups, links, between);
 }
+
+/**
+ * @param {NodeStatus[]} members
+ * @param {Link[]} links
+ * @param {RoundTrip} between
+ */
+export const regionMap = (members, links, between) => draw(regionsOf(members), links, between);
 
 /**
  * The nodes of a single region. Only the round trips from the node `own` are known.
@@ -120,18 +143,14 @@ function ring(groups) {
  * @param {?number} micros
  */
 function edge(from, to, places, allLinks, micros) {
-  const links = allLinks.filter(({ nodes }) => [from, to].every((end) => nodes.some((id) => holds(end, id))));
+  const { links, silentEnds, faults } = connection(from, to, allLinks);
   const relays = places.filter((place) => links.some((link) => link.relays.some((id) => holds(place, id))));
-  const isSilent = [from, to].some(({ nodes }) => running(nodes, allLinks).length === 0);
+  const isSilent = silentEnds > 0;
   const state = links.some((link) => link.broken) ? "broken" : isSilent ? "silent" : "direct";
   const isAcross = ![1, places.length - 1].includes(places.indexOf(to) - places.indexOf(from));
   const hasTime = micros !== null && !isSilent && !(isAcross && places.length > LABELLED_MAX);
   const isFaulty = links.length > 0;
-  const lines = isFaulty
-    ? faultLines(links, from.nodes.length * to.nodes.length)
-    : hasTime
-      ? [duration(micros / 1000)]
-      : [];
+  const lines = isFaulty ? faults : hasTime ? [duration(micros / 1000)] : [];
   // The lines between opposite places all meet in the centre.
   const share = isAcross && 2 * (places.indexOf(to) - places.indexOf(from)) === places.length ? 0.36 : 0.5;
   /** @param {Place[]} stops */

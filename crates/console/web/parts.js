@@ -5,7 +5,7 @@
 import { feed, now } from "./api.js";
 import { h } from "./dom.js";
 import { duration, nodeList, number, sentence } from "./format.js";
-import { visible } from "./keys.js";
+import { spelled, valueParts } from "./keys.js";
 import { login } from "./login.js";
 
 /**
@@ -55,8 +55,37 @@ export const note = (...children) => h("p.note", {}, children);
 /**
  * A user's key, which must not reorder the text around it.
  * @param {string} key
+ * @param {(key: string) => string} [abridge]
  */
-export const keyText = (key) => h("bdi.key", { dir: "ltr" }, visible(key));
+export function keyText(key, abridge = spelled) {
+  const [text, whole] = [abridge(key), spelled(key)];
+  return h("bdi.key", { dir: "ltr", title: text !== whole && whole }, text);
+}
+
+/**
+ * A user's value. Text in a right-to-left script must not reorder the members of a collection.
+ * @param {Parameters<typeof valueParts>} value
+ */
+export const valueText = (...value) =>
+  valueParts(...value).map((part, index) => (index % 2 ? h("bdi", { dir: "ltr" }, part) : part));
+
+/**
+ * The part of a view that gets the focus after a link whose `data-focus` is its id. It exists while its data load.
+ * @param {"details" | "list"} id
+ * @param {string} label
+ * @param {Child[]} children
+ */
+export const destination = (id, label, ...children) =>
+  h("div", { id, role: "group", "aria-label": label, tabindex: -1 }, children);
+
+/**
+ * A link to the details of a key or a range.
+ * @param {string} address
+ * @param {Child} text
+ * @param {boolean} [isCurrent]
+ */
+export const detailsLink = (address, text, isCurrent) =>
+  h("a", { href: address, "data-focus": "details", "aria-current": isCurrent && "true" }, text);
 
 /**
  * A message of the node, which puts commands in backticks.
@@ -66,7 +95,7 @@ export const prose = (message) =>
   message.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
 /** @param {number} range */
-export const rangeLink = (range) => h("a", { href: href("ranges", { range: String(range) }) }, `r${range}`);
+export const rangeLink = (range) => detailsLink(href("ranges", { range: String(range) }), `r${range}`);
 
 /**
  * A command of `latitude` for this node.

@@ -1,12 +1,12 @@
 // The links and round trips between regions, and the predictions of `latitude explain` that follow from them.
 
-/** @import { RoundTrip } from "./map.js" */
+/** @import { Group, RoundTrip } from "./map.js" */
 /** @import { LevelPrediction, Link, Predictions, Range, Status } from "./types.js" */
 import { feed } from "./api.js";
 import { h } from "./dom.js";
 import { NONE, duration, sentence } from "./format.js";
 import { base64, bytesOf } from "./keys.js";
-import { nodeMap, regionMap, tone } from "./map.js";
+import { connection, nodeMap, regionMap, regionsOf, tone } from "./map.js";
 import { card, command, loaded, note, omitted, prose, table } from "./parts.js";
 
 /** @param {?number} micros */
@@ -22,7 +22,7 @@ const LISTED_LINKS_MAX = 6;
  */
 export function regionsCard(status) {
   const members = status.nodes.filter(({ state }) => state !== "gone");
-  const regions = [...new Set(members.map(({ region }) => region))].sort();
+  const regions = regionsOf(members);
   const links = status.health?.links ?? [];
   const load = feed("load");
   /** @type {RoundTrip} */
@@ -38,7 +38,7 @@ export function regionsCard(status) {
         h(
           "section",
           { "aria-label": "Round trips" },
-          loaded(load, () => matrix(regions, between)),
+          loaded(load, () => matrix(regions, links, between)),
         ),
       links.length > 0 && h("ul.links", {}, links.slice(0, LISTED_LINKS_MAX).map(linkItem)),
       omitted(LISTED_LINKS_MAX, links.length, "admin status --output json"),
@@ -60,15 +60,29 @@ function linkItem(link) {
 }
 
 /**
- * @param {string[]} regions
+ * @param {Group[]} regions
+ * @param {Link[]} links
  * @param {RoundTrip} between
  */
-function matrix(regions, between) {
+export function matrix(regions, links, between) {
+  /** @type {(from: Group, to: Group) => Element | string} */
+  const cell = (from, to) => {
+    const { links: faulty, silentEnds, isBroken, faults } = connection(from, to, links);
+    // The node still reports the last round trip of a dead link.
+    const measured = time(between(from.name, to.name));
+    if (faults.length > 0) {
+      const badge = h(`span.badge.${tone(faulty)}`, {}, faults[0]);
+      return h("span.fault", {}, !isBroken && measured, badge, h("small", {}, faults[1]));
+    }
+    // Two regions that this node does not reach may still reach each other.
+    if (silentEnds === 2) return h("span.badge.warn", {}, "not known");
+    return silentEnds === 1 ? h("span.badge.bad", {}, "unreachable") : measured;
+  };
   const rows = regions.map((from) => [
-    h("strong", {}, from),
-    ...regions.map((to) => (from === to ? NONE : time(between(from, to)))),
+    h("strong", {}, from.name),
+    ...regions.map((to) => (from === to ? NONE : cell(from, to))),
   ]);
-  return table(["From", ...regions.map((region) => `#${region}`)], rows);
+  return table(["From", ...regions.map(({ name }) => `#${name}`)], rows);
 }
 
 /**
@@ -78,7 +92,12 @@ function matrix(regions, between) {
 export function predictions({ keyspace, start }) {
   const title = "Predicted latency";
   const content = loaded(feed("explain-key", { keyspace, key: base64(bytesOf(start)) }, 5000), tables);
-  return h("section.details", { "aria-label": title }, h("h4", {}, title), content);
+  const status = feed("status").data;
+  const hasFault =
+    status?.nodes.some(({ live, state }) => !live && state !== "gone") || Boolean(status?.health?.links.length);
+  const warning =
+    hasFault && h("p.stale", {}, "A node is unreachable or a link is faulty. These times may not hold now.");
+  return h("section.details", { "aria-label": title }, h("h4", {}, title), warning, content);
 }
 
 /** @param {Predictions} predicted */

@@ -48,6 +48,7 @@ mod op;
 mod repeated;
 mod size_limit;
 mod sum_limit;
+mod update;
 mod value;
 mod value_type;
 
@@ -62,5 +63,6 @@ pub use op::{Expected, LockOp, Op, OpError, Returns, Touched, Traits};
 pub use repeated::repeated_removals;
 pub use size_limit::CONTENT_LEN_MAX;
 pub use sum_limit::saturated;
+pub use update::{INTEGER_LEN_MAX, NewValue, Update, integer};
 pub use value::{LIVE_IDS_KEPT, LIVE_IDS_KEPT_PER_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

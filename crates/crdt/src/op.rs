@@ -7,7 +7,7 @@ use latitude_types::{Error, OperationKind, Reason, Timestamp, WriteTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::traits::{Returns, Traits};
-use crate::{Edit, Load, ValueType};
+use crate::{Content, Edit, Load, Outcome, Update, ValueType};
 
 pub(crate) static EMPTY: Bytes = Bytes::new();
 
@@ -93,6 +93,8 @@ pub enum Op {
     Edit(Box<Edit>),
     /// Siblings, set, map, as a log write: restores a value.
     Load(Box<Load>),
+    /// Register, as a log write: an add, or a write that keeps the expiry.
+    Update(Box<Update>),
 }
 
 /// The register that a local touch has read. The order of its fields is part of the stored format.
@@ -135,6 +137,24 @@ pub enum Expected {
     Value(Bytes),
     /// The key holds the value with this version.
     Version(WriteTime),
+}
+
+impl Expected {
+    /// Compares it with a register that has this version and content.
+    pub(crate) fn check(
+        &self,
+        version: Option<WriteTime>,
+        content: &Content,
+    ) -> Result<(), Outcome> {
+        let holds = match (self, content) {
+            (Self::Value(expected), Content::Plain(value)) => expected == value,
+            (Self::Version(expected), Content::Plain(_)) => Some(*expected) == version,
+            (Self::Absent, content) => *content == Content::Deleted,
+            (Self::Value(_) | Self::Version(_), _) => false,
+        };
+        let found = version.filter(|_| *content != Content::Deleted);
+        if holds { Ok(()) } else { Err(Outcome::Mismatch { found }) }
+    }
 }
 
 /// An operation is invalid for the keyspace's type or for the level of the request.
@@ -215,6 +235,7 @@ impl Op {
             | Self::Transact
             | Self::Touch(_)
             | Self::Load(_)
+            | Self::Update(_)
             | Self::Edit(_) => &EMPTY,
         }
     }
@@ -238,6 +259,7 @@ impl Op {
             | Self::Transact
             | Self::Touch(_)
             | Self::Load(_)
+            | Self::Update(_)
             | Self::Edit(_) => None,
         }
     }

@@ -1,8 +1,10 @@
 //! Computes a reader's value from a state, and the ids that a write on that state removes.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use crdts::LWWReg;
-use latitude_types::{OperationId, OperationKind, WriteTime};
+use latitude_types::{OperationId, OperationKind, Timestamp, WriteTime};
 
 use crate::{Content, Element, Ids, MergeError, Op, State, Transient, ValueType, Write};
 
@@ -60,6 +62,28 @@ impl Content {
     pub fn part(&self, value_type: ValueType, names: &[Bytes]) -> Value {
         let copies = names.iter().flat_map(|name| self.copies_of(name));
         Self::Live(copies.cloned().collect()).value(value_type)
+    }
+
+    /// In a map, drops the values of each field that a write up to `time` has replaced, if `may_drop` accepts the time of
+    /// that write. The map's value stays the same. Returns whether it has dropped any.
+    pub fn drop_replaced(
+        &mut self,
+        time: Timestamp,
+        mut may_drop: impl FnMut(Timestamp) -> bool,
+    ) -> bool {
+        let Self::Live(elements) = self else { return false };
+        let mut replaced = BTreeSet::new();
+        for copies in by_name(elements).filter(|copies| copies.len() > 1) {
+            let newest = copies.iter().map(Element::time).filter(|it| it.time <= time).max();
+            let mut older = copies.iter().filter(|copy| Some(copy.time()) < newest).peekable();
+            if older.peek().is_some() && newest.is_some_and(|newest| may_drop(newest.time)) {
+                replaced.extend(older.map(|copy| (copy.name.clone(), copy.id)));
+            }
+        }
+        if !replaced.is_empty() {
+            elements.retain(|copy| !replaced.contains(&(copy.name.clone(), copy.id)));
+        }
+        !replaced.is_empty()
     }
 
     /// The number of elements of a set, or of fields of a map.
@@ -192,6 +216,7 @@ impl State {
             | Op::Lock(_)
             | Op::Transact
             | Op::Load(_)
+            | Op::Update(_)
             | Op::Touch(_) => Vec::new(),
         }
     }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use latitude_types::{Generation, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+use crate::merges::MergeFields;
 use crate::{Directory, NodeRecord, NodeState, RangeRecord};
 
 /// The voters and learners of a range.
@@ -41,6 +42,9 @@ pub struct Change {
     leaving: Vec<ReplicaId>,
     /// The last generation consumed, if it is above those of the replicas in the record. Otherwise 0.
     taken: Generation,
+    /// It is encoded after the other fields, and only in version 5.
+    #[serde(skip)]
+    pub(crate) merges: MergeFields,
 }
 
 /// The members of a range in its committed Raft configuration.
@@ -70,6 +74,9 @@ pub enum ChangeError {
     /// Only one change of the replicas can be in progress.
     #[error("a change of the range's replicas is in progress: wait for it, or cancel it")]
     InProgress,
+    /// A reserved range keeps its replicas.
+    #[error("the range is merging with its neighbour: retry in a moment")]
+    Merging,
     /// There is no change to cancel or to finish.
     #[error("no change of the range's replicas is in progress")]
     AtRest,
@@ -140,14 +147,20 @@ impl RangeRecord {
     /// Begins a change to the replicas in `next`. At most one of them may be new, and it must have the [next
     /// generation](Self::next_generation). The new replica may replace a damaged one on the same node.
     pub fn begin(&self, next: Placement, nodes: &Directory) -> Result<Self, ChangeError> {
-        if self.next().is_some() {
-            return Err(ChangeError::InProgress);
-        }
+        self.check_unchanging()?;
         self.check_next(&next, nodes)?;
         let mut record = self.clone();
         record.change.taken = self.next_generation();
         record.change.next = Some(next);
         Ok(record.normalized())
+    }
+
+    pub(crate) fn check_unchanging(&self) -> Result<(), ChangeError> {
+        match (self.next(), self.merging()) {
+            (Some(_), _) => Err(ChangeError::InProgress),
+            (None, Some(_)) => Err(ChangeError::Merging),
+            (None, None) => Ok(()),
+        }
     }
 
     fn check_next(&self, next: &Placement, nodes: &Directory) -> Result<(), ChangeError> {
@@ -208,9 +221,7 @@ impl RangeRecord {
     /// It consumes no generation, so the history shows the first change as cancelled. The record still never
     /// repeats a value: only a later `begin` can make `old` leave again, and `new` is no longer a replacement.
     pub fn revert(&self, old: ReplicaId, new: ReplicaId) -> Result<Self, ChangeError> {
-        if self.next().is_some() {
-            return Err(ChangeError::InProgress);
-        }
+        self.check_unchanging()?;
         let at = self.leaving().iter().position(|leaving| *leaving == old);
         let at = at.filter(|_| self.replica_on(old.node) == Some(old));
         let mut record = self.clone();
@@ -226,9 +237,7 @@ impl RangeRecord {
 
     /// Makes the voter on `node` the preferred leader.
     pub fn prefer(&self, node: NodeId) -> Result<Self, ChangeError> {
-        if self.next().is_some() {
-            return Err(ChangeError::InProgress);
-        }
+        self.check_unchanging()?;
         let at = self.voters.iter().position(|voter| voter.node == node);
         let mut record = self.clone();
         record.voters[..=at.ok_or(ChangeError::NoReplica(node))?].rotate_right(1);

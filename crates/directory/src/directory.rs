@@ -10,12 +10,13 @@ use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Re
 use crate::backups::BackupRecord;
 use crate::format::LEVEL_MIN;
 use crate::homes::HomeIndex;
+use crate::merges;
 use crate::moves::Move;
 use crate::options::KeyspaceOptions;
 use crate::record::{
     KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord, RecordError, key,
 };
-use crate::retired::Retirements;
+use crate::retired::{Retired, Retirements};
 use crate::users::{Role, User, Users};
 
 /// The nodes, keyspaces, ranges and users of the cluster, as of one log entry of the meta range.
@@ -29,7 +30,7 @@ pub struct Directory {
     ranges: BTreeMap<RangeId, Arc<RangeRecord>>,
     by_key: BTreeMap<KeyspaceId, BTreeMap<Vec<u8>, RangeId>>,
     /// The original span and epoch, as stored in the row, of each range that has split.
-    created: BTreeMap<RangeId, (KeySpan, Epoch)>,
+    pub(crate) created: BTreeMap<RangeId, (KeySpan, Epoch)>,
     /// Whether the meta range stores its own record. It does after its first change.
     has_meta_row: bool,
     /// The highest feature level that has a marker row, from [`LEVEL_MIN`] on.
@@ -123,6 +124,9 @@ impl Directory {
             .filter(|k| k.state == KeyspaceState::Active)
             .cloned()
             .collect();
+        let retired = Retired::read(&directory.other_rows)?;
+        let merged =
+            merges::take_merged(&mut ranges, &retired, |id| active.iter().any(|of| of.id == id));
         for id in active.iter().flat_map(|keyspace| &keyspace.ranges) {
             if let Some(range) = ranges.remove(id) {
                 directory.add_range(range);
@@ -136,7 +140,8 @@ impl Directory {
                 ranges.insert(child.id, child);
             }
         }
-        directory.retirements = Retirements::read(&directory, &directory.other_rows, ranges)?;
+        directory.retirements =
+            Retirements::read(&directory, &directory.other_rows, retired, ranges, merged);
         directory.shrink_parents();
         directory.homes = HomeIndex::read(&directory, &directory.other_rows)?;
         Ok(directory)
@@ -152,6 +157,7 @@ impl Directory {
                 default_ttl: duration(key::default_ttl(keyspace.id)),
                 group_separator: separator.cloned().unwrap_or_default(),
                 keep_deletes: duration(key::keep_deletes(keyspace.id)),
+                keep_changes: duration(key::keep_changes(keyspace.id)),
                 uncompressed: self.text_row(&key::uncompressed(keyspace.id)).is_some(),
                 max_size: self
                     .text_row(&key::max_size(keyspace.id))
@@ -173,11 +179,11 @@ impl Directory {
     }
 
     /// Ends each range where the next one begins. A split writes only the child's record, so no key is ever without a
-    /// range. The range after a parent is its latest child, which was created with the parent's epoch.
+    /// range. The range after a parent begins where the parent last split, so the epoch of that bound is the parent's.
     fn shrink_parents(&mut self) {
         for starts in self.by_key.values() {
             for (id, (end, next)) in starts.values().zip(starts.iter().skip(1)) {
-                let epoch = self.ranges[next].epoch;
+                let epoch = self.start_epoch(&self.ranges[next]);
                 let Some(parent) = self.ranges.get_mut(id).filter(|range| range.span.contains(end))
                 else {
                     continue;
@@ -241,7 +247,7 @@ impl Directory {
         let ranges = ranges.map(|of| row(key::range(of.id), self.row_of(of)));
         let other_rows = self.other_rows.iter().map(|(key, value)| (key.clone(), value.clone()));
         let dropped =
-            self.retirements.ranges.iter().map(|(id, range)| row(key::range(*id), range.encode()));
+            self.retirements.records().map(|range| row(key::range(range.id), range.encode()));
         nodes.chain(keyspaces).chain(ranges).chain(dropped).chain(other_rows).collect()
     }
 
@@ -292,8 +298,12 @@ impl Directory {
         &self.users
     }
 
+    pub(crate) fn other_row(&self, key: &Key) -> Option<&[u8]> {
+        self.other_rows.get(key.as_bytes()).map(Vec::as_slice)
+    }
+
     fn text_row(&self, key: &Key) -> Option<&str> {
-        self.other_rows.get(key.as_bytes()).and_then(|value| std::str::from_utf8(value).ok())
+        self.other_row(key).and_then(|value| std::str::from_utf8(value).ok())
     }
 
     /// The recorded backups, by place.

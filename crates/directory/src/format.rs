@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | 3 | ranges at rest, nodes that are up, keyspaces |
 //! | 4 | also the pending change of a range's replicas, and the state of a node |
+//! | 5 | also a range's reservation for a merge, and the facts about its first key |
 //!
 //! A record uses the lowest version that can represent it, so equal records have equal bytes.
 
@@ -12,10 +13,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::change::Change;
+use crate::merges::MergeFields;
 use crate::record::{KeyspaceRecord, NodeRecord, NodeState, RangeRecord, RecordError, key};
 
 const REST: u8 = 3;
 const CHANGES: u8 = 4;
+const MERGES: u8 = 5;
 
 /// The feature level of the previous release, 0.6. This version always has its features, and refuses older peers.
 pub const LEVEL_MIN: u32 = 9;
@@ -72,7 +75,7 @@ fn decode<T: DeserializeOwned, M: DeserializeOwned + Default>(
         [REST, rest @ ..] => {
             postcard::from_bytes(rest).map(|record| (record, M::default())).map_err(unreadable)
         }
-        [CHANGES, rest @ ..] if newest == CHANGES => postcard::from_bytes(rest).map_err(unreadable),
+        [CHANGES, rest @ ..] if newest >= CHANGES => postcard::from_bytes(rest).map_err(unreadable),
         [version, ..] => Err(fail(format!(
             "it has version {version}; this build of Latitude supports up to {newest}"
         ))),
@@ -113,12 +116,23 @@ impl KeyspaceRecord {
 impl RangeRecord {
     /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
-        encode(&Self { change: Change::default(), ..self.clone() }, &self.change)
+        let (at_rest, merges) =
+            (Self { change: Change::default(), ..self.clone() }, self.change.merges);
+        if merges == MergeFields::default() {
+            return encode(&at_rest, &self.change);
+        }
+        postcard::serialize_with_flavor(&(at_rest, &self.change, merges), vec![MERGES])
+            .expect("our records serialize")
     }
 
     /// Decodes a value of the meta range.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let (record, change): (Self, _) = decode("a range", bytes, CHANGES)?;
+        let ((record, mut change), merges): ((Self, Change), _) = match bytes {
+            [MERGES, rest @ ..] => postcard::from_bytes(rest)
+                .map_err(|error| RecordError { what: "a range", message: error.to_string() })?,
+            _ => (decode("a range", bytes, MERGES)?, MergeFields::default()),
+        };
+        change.merges = merges;
         let record = Self { change, ..record };
         if record.last_generation() == Generation(u32::MAX) {
             let message = "no generation is left for its next replica".into();
@@ -283,9 +297,9 @@ pub(crate) mod tests {
     #[test]
     fn a_version_that_is_not_known_is_refused() {
         let mut bytes = range().encode();
-        bytes[0] = 5;
+        bytes[0] = 6;
         let error = RangeRecord::decode(&bytes).unwrap_err();
-        assert_eq!(error.message, "it has version 5; this build of Latitude supports up to 4");
+        assert_eq!(error.message, "it has version 6; this build of Latitude supports up to 5");
         assert!(RangeRecord::decode(&[]).is_err());
         assert!(KeyspaceRecord::decode(&[CHANGES]).is_err(), "keyspaces have no version 4");
     }

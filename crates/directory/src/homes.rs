@@ -95,7 +95,8 @@ impl HomeIndex {
                 regions.iter().position(|region| !home.survives_region && *region == home.region);
             let scope = offset
                 .map(|offset| KeyspaceId(SCOPE_BIT | row.first_scope.wrapping_add(offset as u32)));
-            for range in directory.ranges_in(keyspace, &span) {
+            let merged = directory.merged_ranges().filter(|range| range.keyspace == keyspace);
+            for range in directory.ranges_in(keyspace, &span).map(|range| &**range).chain(merged) {
                 if span.intersection(&range.span).as_ref() == Some(&range.span) {
                     self.ranges.insert(range.id, (position, scope.unwrap_or(keyspace)));
                 }
@@ -145,7 +146,7 @@ impl Directory {
     /// The id of the floor that may replace a dependency on a range: the scope of its home, or its keyspace.
     pub fn floor_id(&self, range: RangeId) -> Option<KeyspaceId> {
         let scope = self.homes.ranges.get(&range).map(|(_, scope)| *scope);
-        scope.or_else(|| Some(self.range(range)?.keyspace))
+        scope.or_else(|| Some(self.lineage(range)?.keyspace))
     }
 
     /// Whether the floor of a scope applies to a replica with these keys.

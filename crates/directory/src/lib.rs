@@ -31,8 +31,10 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod homes;
+mod merges;
 mod moves;
 mod options;
+mod purges;
 mod record;
 mod restore;
 mod retired;
@@ -43,8 +45,10 @@ pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
 pub use format::{LEVEL, LEVEL_MIN, RELEASE_0_7_LEVEL};
 pub use homes::{Home, Homes, is_home_scope};
+pub use merges::Lineage;
 pub use moves::{Ending, Move, Stage};
 pub use options::KeyspaceOptions;
+pub use purges::{Purge, PurgeCall, PurgeStep, Purges};
 pub use record::{
     Address, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord,
     RecordError, RegionReplicas, key,

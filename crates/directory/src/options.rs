@@ -12,6 +12,8 @@ pub struct KeyspaceOptions {
     pub group_separator: Vec<u8>,
     /// How long tombstones stay, if that is longer than late writes require.
     pub keep_deletes: Option<Duration>,
+    /// How long each change stays with its old value.
+    pub keep_changes: Option<Duration>,
     /// Nodes send the keyspace's data to each other without compression.
     pub uncompressed: bool,
     /// The size in bytes above which nodes reject writes that add data.

@@ -106,6 +106,11 @@ pub mod key {
         make(NEXT, &format!("keep-deletes/{:010}", keyspace.0))
     }
 
+    /// The key of the time for which a keyspace keeps its changes: decimal milliseconds.
+    pub fn keep_changes(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("keep-changes/{:010}", keyspace.0))
+    }
+
     /// The key of a keyspace's homes. It is written only at [`crate::REGIONS_LEVEL`].
     pub fn homes(keyspace: KeyspaceId) -> Key {
         make(NEXT, &format!("homes/{:010}", keyspace.0))
@@ -124,6 +129,11 @@ pub mod key {
     /// The key of the [retired ids](crate::Retired).
     pub fn retired() -> Key {
         make(NEXT, "retired")
+    }
+
+    /// The key of the [purges](crate::Purges).
+    pub fn purges() -> Key {
+        make(NEXT, "purges")
     }
 
     pub(crate) const DROPPING: &str = "next/dropping/";

@@ -1,7 +1,7 @@
-//! The dropped ranges and departed nodes that dependencies may omit.
+//! The dropped and merged ranges and the departed nodes that dependencies may omit.
 //!
 //! ```text
-//!   keyspace dropped, or node gone ─▶ pending ── every node confirms ──▶ retired, and its other rows are deleted
+//!   keyspace dropped, range merged, or node gone ─▶ pending ── every node confirms ──▶ retired, and its other rows are deleted
 //! ```
 //!
 //! A missing record proves nothing, because the child of a split serves before it has one. So the records of a dropped
@@ -28,7 +28,7 @@ pub struct Retired {
 }
 
 impl Retired {
-    /// Whether a range was dropped, and every node has deleted its replica.
+    /// Whether a range was dropped or merged, and every node has deleted its replica.
     pub fn has_range(&self, range: RangeId) -> bool {
         self.ranges.contains(range.0)
     }
@@ -48,11 +48,11 @@ impl Retired {
         deps.seen.by_node.retain(|(node, _)| !self.has_node(node.origin()));
     }
 
-    /// Adds the keyspaces that are dropped in a directory, and their ranges.
+    /// Adds the keyspaces that are dropped in a directory, their ranges, and the merged ranges.
     pub fn add_dropped(&mut self, directory: &Directory) {
-        let Retirements { keyspaces, ranges, .. } = &directory.retirements;
-        keyspaces.iter().for_each(|keyspace| self.keyspaces.insert(keyspace.0.into()));
-        ranges.keys().for_each(|range| self.ranges.insert(range.0));
+        let pending = &directory.retirements;
+        pending.keyspaces.iter().for_each(|keyspace| self.keyspaces.insert(keyspace.0.into()));
+        pending.records().for_each(|range| self.ranges.insert(range.id.0));
     }
 
     /// Adds the [departed nodes](Directory::departed_nodes) of a directory.
@@ -65,6 +65,10 @@ impl Retired {
         let encode =
             || postcard::serialize_with_flavor(self, vec![VERSION]).expect("our records serialize");
         (*self != Self::default()).then(encode)
+    }
+
+    pub(crate) fn read(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Self, RecordError> {
+        rows.get(key::retired().as_bytes()).map_or(Ok(Self::default()), |row| Self::decode(row))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
@@ -81,7 +85,9 @@ impl Retired {
 pub(crate) struct Retirements {
     retired: Retired,
     keyspaces: BTreeSet<KeyspaceId>,
-    pub(crate) ranges: BTreeMap<RangeId, RangeRecord>,
+    ranges: BTreeMap<RangeId, RangeRecord>,
+    /// The rows of the ranges that a merge has replaced.
+    pub(crate) merged: BTreeMap<RangeId, RangeRecord>,
 }
 
 impl Retirements {
@@ -89,9 +95,10 @@ impl Retirements {
     pub(crate) fn read(
         directory: &Directory,
         rows: &BTreeMap<Vec<u8>, Vec<u8>>,
+        retired: Retired,
         mut unlisted: BTreeMap<RangeId, RangeRecord>,
-    ) -> Result<Self, RecordError> {
-        let retired = rows.get(key::retired().as_bytes()).map(|row| Retired::decode(row));
+        merged: BTreeMap<RangeId, RangeRecord>,
+    ) -> Self {
         let prefix = key::DROPPING.as_bytes();
         let marked = rows
             .range(prefix.to_vec()..)
@@ -102,10 +109,14 @@ impl Retirements {
         for active in directory.keyspaces() {
             keyspaces.remove(&active.id);
         }
-        let retired = retired.transpose()?.unwrap_or_default();
-        let known = Self { retired, keyspaces, ranges: BTreeMap::new() };
+        let known = Self { retired, keyspaces, ranges: BTreeMap::new(), merged };
         unlisted.retain(|_, range| known.was_dropped(range.keyspace));
-        Ok(Self { ranges: unlisted, ..known })
+        Self { ranges: unlisted, ..known }
+    }
+
+    /// The rows of dropped and merged ranges.
+    pub(crate) fn records(&self) -> impl Iterator<Item = &RangeRecord> {
+        self.ranges.values().chain(self.merged.values())
     }
 
     pub(crate) fn was_dropped(&self, keyspace: KeyspaceId) -> bool {
@@ -119,7 +130,7 @@ impl Directory {
         &self.retirements.retired
     }
 
-    /// Whether a range is known to have been dropped with its keyspace.
+    /// Whether a range is known to have been dropped with its keyspace, or is retired.
     pub fn was_range_dropped(&self, range: RangeId) -> bool {
         self.retirements.ranges.contains_key(&range) || self.retired().has_range(range)
     }
@@ -133,13 +144,13 @@ impl Directory {
         })
     }
 
-    /// The keys of the markers and range records that dropped keyspaces may still have.
+    /// The keys of the markers and range records that dropped keyspaces and merged ranges may still have.
     pub fn rows_of_dropped(&self) -> impl Iterator<Item = Key> {
-        let Retirements { keyspaces, ranges, .. } = &self.retirements;
-        keyspaces.iter().copied().map(key::dropping).chain(ranges.keys().copied().map(key::range))
+        let markers = self.retirements.keyspaces.iter().copied().map(key::dropping);
+        markers.chain(self.retirements.records().map(|range| key::range(range.id)))
     }
 
-    /// Whether the retirement of a keyspace or a node is pending.
+    /// Whether the retirement of a keyspace, a range or a node is pending.
     pub fn awaits_retirement(&self) -> bool {
         self.rows_of_dropped().next().is_some() || self.departed_nodes().next().is_some()
     }

@@ -133,6 +133,16 @@ fn event(event: &v1::Event) -> Json {
     entry["event"] = name.into();
     entry["changed"] = json::timestamp(event.changed).into();
     entry["merged"] = event.merged.into();
+    if let Some(v1::ChangeDetail { old, partial, index }) =
+        event.detail.as_deref().filter(|_| !event.merged)
+    {
+        if let Some(v1::OldValue { value, typed, version, expiry }) = old {
+            entry["old"] =
+                json::entry(None, Some(value), typed.as_ref(), version.as_ref(), expiry.as_ref());
+        }
+        entry["partial"] = (*partial).into();
+        entry["index"] = (*index).into();
+    }
     entry
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn on_key(fields: &mut Fields, key: Bytes, ttl_ms: Option<u64>) -> Re
         put_or_delete(fields, key, value, expected)?
     } else if let Some(amount) = fields.take("add", AMOUNT, |json| json.as_i64())? {
         let (least, most) = (fields.integer("least")?, fields.integer("most")?);
-        Operation::CounterAdd(v1::CounterAdd { key, amount, least, most })
+        Operation::CounterAdd(v1::CounterAdd { key, amount, least, most, must_exist: false })
     } else if fields.is_set("reset")? {
         Operation::CounterReset(v1::CounterReset { key })
     } else if let Some(is_on) = fields.boolean("flag")? {
@@ -82,9 +82,11 @@ pub(crate) fn put_or_delete(
     value: Option<Bytes>,
     expected: Option<condition::Expected>,
 ) -> Result<Operation> {
+    let keeps_expiry = value.is_some() && fields.is_set("keep_expiry")?;
+    let finish = |write: Operation| Ok(if keeps_expiry { write.keeping_expiry() } else { write });
     let Some(expected) = expected else {
         let context = fields.parsed("context", "base64", from_base64)?.unwrap_or_default();
-        return Ok(match value {
+        return finish(match value {
             Some(value) => Operation::Put(v1::Put { key, value, context }),
             None => Operation::Delete(v1::Delete { key, context }),
         });
@@ -95,7 +97,7 @@ pub(crate) fn put_or_delete(
         condition::Expected::Version(version) => compare_and_set::Expected::Version(version),
         _ => return Err(invalid("only a transaction can have this condition: use /v1/commit")),
     });
-    Ok(Operation::CompareAndSet(v1::CompareAndSet { key, expected, new_value: value }))
+    finish(Operation::CompareAndSet(v1::CompareAndSet { key, expected, new_value: value }))
 }
 
 /// A put or a delete of an existing key. Only a transaction can have that condition.
@@ -179,6 +181,7 @@ fn into_commit_write(
     use transact_write::Operation as Write;
     let operation = Some(match operation {
         Operation::Put(put) => Write::Put(put),
+        Operation::PutKeepingExpiry(put) => Write::PutKeepingExpiry(put),
         Operation::Delete(delete) => Write::Delete(delete),
         Operation::CounterAdd(add) => Write::CounterAdd(add),
         Operation::CounterReset(reset) => Write::CounterReset(reset),

@@ -214,7 +214,13 @@ impl<'a> Request<'a> {
 
     fn watch(&mut self) -> Result<Call> {
         let (start, end) = operation::span(&mut self.query)?;
+        let since_ms = self.query.duration_ms("since")?;
+        if since_ms == Some(0) {
+            return Err(invalid("`since` must be at least 1ms"));
+        }
         let mut watch = v1::WatchRequest {
+            every_change: self.query.is_set("every_change")? || since_ms.is_some(),
+            since_ms: since_ms.unwrap_or(0),
             keyspace: self.keyspace.clone(),
             start,
             end,

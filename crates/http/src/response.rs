@@ -221,7 +221,14 @@ impl Format {
                 None => written(&commit.version),
             },
             Some(Wire::Touch(_)) => json!({}),
-            Some(Wire::Scan(_) | Wire::GetMany(_) | Wire::Transact(_) | Wire::Join(_)) | None => {
+            Some(
+                Wire::Scan(_)
+                | Wire::GetMany(_)
+                | Wire::Transact(_)
+                | Wire::Join(_)
+                | Wire::DeletePrefix(_),
+            )
+            | None => {
                 let error = Error::unknown(Reason::Internal, "the reply does not fit the request");
                 return failure(&error_to_pb(&error));
             }

@@ -20,9 +20,11 @@ pub(crate) mod keyspaces;
 pub(crate) mod lag;
 pub(crate) mod load;
 pub(crate) mod locate;
+pub(crate) mod merges;
 pub(crate) mod moves;
 pub(crate) mod nodes;
 pub(crate) mod origins;
+pub(crate) mod purges;
 pub(crate) mod ranges;
 pub(crate) mod rebalancer;
 pub(crate) mod salvage;
@@ -43,7 +45,7 @@ fn invalid(message: String) -> Error {
 pub(crate) fn name_of_keyspace(directory: &Directory, range: RangeId) -> String {
     let keyspace = directory.range(range).map(|record| record.keyspace);
     let found = directory.keyspaces().find(|of| Some(of.id) == keyspace);
-    let unnamed = if range == RangeId::META { "(meta)" } else { "(dropped)" };
+    let unnamed = if range == RangeId::META { "(meta)" } else { "(merged or dropped)" };
     found.map_or_else(|| unnamed.into(), |of| of.name.clone())
 }
 
@@ -55,6 +57,6 @@ mod tests {
     fn only_the_meta_range_is_called_meta() {
         let names =
             [RangeId::META, RangeId(7)].map(|range| name_of_keyspace(&Directory::default(), range));
-        assert_eq!(names, ["(meta)", "(dropped)"]);
+        assert_eq!(names, ["(meta)", "(merged or dropped)"]);
     }
 }

@@ -8,9 +8,11 @@
 //! | [`failover`], [`balancer`] | every node | replace lost leaders early, and spread leaderships |
 //! | [`controller`] | a range's leader | changes the range's members to match its record |
 //! | [`loads`], [`split`] | a range's leader | split large and hot ranges, and finish interrupted splits |
+//! | [`merge`] | a range's leader | merges it with its neighbour, and cancels interrupted merges |
 //! | [`sizes`] | a range's leader | measures the keyspaces that have a size limit |
-//! | [`planner`] | the meta range's leader | decides which replicas move |
-//! | [`retirement`] | the meta range's leader | lets tokens omit dropped ranges and departed nodes |
+//! | [`planner`] | the meta range's leader | decides which replicas move, and which ranges merge |
+//! | [`retirement`] | the meta range's leader | lets tokens omit dropped and merged ranges, and departed nodes |
+//! | [`purge`] | the meta range's leader, and every node | erases deleted data from all stores |
 //!
 //! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there,
 //! after [`recovery`] if the node was started for one.
@@ -25,11 +27,15 @@ pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod groups;
 pub(crate) mod health;
+pub(crate) mod kept_changes;
 mod last_copies;
 pub(crate) mod loads;
 pub(crate) mod members;
+pub(crate) mod merge;
+pub(crate) mod messages;
 pub(crate) mod move_history;
 pub(crate) mod planner;
+pub(crate) mod purge;
 pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod recovery;
@@ -91,11 +97,14 @@ impl Control {
         tasks.spawn("leader balancer", balancer::run(Arc::clone(self)));
         tasks.spawn("controller", controller::run(Arc::clone(self)));
         tasks.spawn("split repair", split::run(Arc::clone(kv)));
+        tasks.spawn("abandoned merges", merge::run(Arc::clone(kv)));
         tasks.spawn("planner", planner::run(Arc::clone(self)));
         tasks.spawn("hot ranges", loads::hot_ranges::run(Arc::clone(self)));
         tasks.spawn("apply samples", loads::sample_applies(Arc::clone(kv)));
         tasks.spawn("level marker", upgrade::mark_lowest_level(Arc::clone(kv)));
         tasks.spawn("announce", announce::run(Arc::clone(kv)));
         tasks.spawn("retirement", retirement::run(Arc::clone(kv)));
+        tasks.spawn("purge", purge::run(Arc::clone(self)));
+        tasks.spawn("purge store", purge::store::run(Arc::clone(kv)));
     }
 }

@@ -7,6 +7,7 @@
 //! This layer does not decide which replicas exist: the reconciler of the control layer opens and deletes them. It knows
 //! nothing about local writes or client requests.
 
+mod ancestors;
 pub(crate) mod candidates;
 pub(crate) mod catalog_sync;
 pub(crate) mod changes;
@@ -22,6 +23,7 @@ pub(crate) mod idle;
 pub(crate) mod lock_queue;
 pub(crate) mod log_room;
 pub(crate) mod lost_rows;
+mod merging;
 pub(crate) mod preference;
 mod prompt_commits;
 pub(crate) mod proposer;
@@ -39,7 +41,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_consensus::{Registry, SharedState, Snapshots};
 use latitude_storage::scrub::Report;
-use latitude_types::RangeId;
+use latitude_types::{RangeId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
@@ -79,8 +81,11 @@ pub(crate) struct Replicas {
     /// The ranges with a closed timestamp that is not stored yet.
     newly_closed: Mutex<BTreeSet<RangeId>>,
     met_floors: MetFloors,
+    outdated: ancestors::Outdated,
+    pub(crate) merges: merging::Merges,
     /// The positions for which sweeps keep tombstones.
     pub(crate) holds: Mutex<holds::Holds>,
+    pub(crate) purge: Mutex<PurgeProgress>,
     pub(crate) prompt_commits: Arc<PromptCommits>,
     entry_budget: Arc<EntryBudget>,
     pub(crate) gates: Gates,
@@ -88,6 +93,17 @@ pub(crate) struct Replicas {
     served_directory: catalog_sync::LastReply,
     open: RwLock<BTreeMap<RangeId, Replica>>,
     opened: AtomicU64,
+}
+
+/// This node's part in the running purge.
+#[derive(Default)]
+pub(crate) struct PurgeProgress {
+    /// The time of the last step that the store has completed since the node started.
+    pub(crate) completed: Timestamp,
+    /// Why the store has not completed the current one.
+    pub(crate) store_obstacle: Option<String>,
+    /// The obstacles in the whole cluster, while this node leads the meta range.
+    pub(crate) obstacles: Vec<String>,
 }
 
 impl Replicas {
@@ -113,7 +129,10 @@ impl Replicas {
             changes: Changes::default(),
             newly_closed: Mutex::default(),
             met_floors: MetFloors::default(),
+            outdated: Default::default(),
+            merges: Default::default(),
             holds: Mutex::default(),
+            purge: Mutex::default(),
             prompt_commits: Arc::default(),
             entry_budget: Arc::new(entry_budget),
             gates: Gates::default(),
@@ -151,6 +170,21 @@ impl Replicas {
         let awake = self.registry.awake();
         let open = self.open.read();
         awake.iter().filter_map(|range| open.get(range).cloned()).collect()
+    }
+
+    /// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then the voters.
+    /// Unreachable nodes come last.
+    pub(crate) fn likely_leaders(
+        &self,
+        record: &latitude_directory::RangeRecord,
+    ) -> Vec<latitude_types::NodeId> {
+        let known =
+            self.get(record.id).and_then(|handle| Some(handle.group.leadership().leader?.node));
+        let voters =
+            record.voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != known);
+        let mut nodes: Vec<_> = known.into_iter().chain(voters).collect();
+        nodes.sort_by_cached_key(|node| !self.cluster.is_reachable(*node));
+        nodes
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -35,6 +35,7 @@ mod freshness;
 mod fuzz;
 mod holdings;
 mod locked;
+mod merging;
 mod missing;
 mod new_origins;
 mod newcomers;
@@ -51,7 +52,7 @@ mod seal;
 mod sending;
 mod sequencer;
 mod surveys;
-mod sweeper;
+pub(crate) mod sweeper;
 #[cfg(test)]
 mod testing;
 mod thin;
@@ -135,6 +136,8 @@ struct Inner {
     sealing: Notify,
     /// Requests to the folder.
     fold_requests: mpsc::UnboundedSender<folding::FoldRequest>,
+    /// Shared by the births of merged ranges, and exclusive for the start of a checkpoint.
+    births: tokio::sync::RwLock<()>,
     /// The subscriptions that this node serves, by subscriber and origin.
     subscribers: Mutex<BTreeMap<(NodeId, NodeId), Arc<sending::Subscriber>>>,
 }
@@ -151,7 +154,9 @@ struct State {
     keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
     /// The inverse of `keys`, and the part of this node's own stream that is stored for each range.
     holdings: Holdings,
-    /// Counts the times that a range on this node has shrunk.
+    /// The ranges of this node's latest subscription to each origin.
+    subscribed: BTreeMap<NodeId, BTreeSet<RangeId>>,
+    /// Counts the times that a range on this node has lost keys to a split or a merge.
     splits: u64,
     /// The latest known origins of each range's base, with their fold progress.
     folded: BTreeMap<RangeId, Arc<Origins>>,
@@ -252,6 +257,7 @@ impl Streams {
             grown: BTreeSet::new(),
             keys: BTreeMap::new(),
             holdings,
+            subscribed: BTreeMap::new(),
             splits: 0,
             folded: BTreeMap::new(),
             passive: BTreeSet::new(),
@@ -302,6 +308,7 @@ impl Streams {
             origin_added: Notify::new(),
             sealing: Notify::new(),
             fold_requests,
+            births: Default::default(),
             subscribers: Mutex::default(),
         };
         Ok((Self { inner: Arc::new(inner) }, Folder::new(folder)))

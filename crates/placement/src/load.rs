@@ -51,7 +51,8 @@ impl Thresholds {
         self.window / PERIODS as u32
     }
 
-    /// The cooldown after a load-based move, during which the range stays in place.
+    /// The cooldown after a load-based move, during which the range stays in place. Two neighbours must also be quiet for this
+    /// long before they merge.
     pub fn cooldown(&self) -> Duration {
         self.window * 10
     }
@@ -61,14 +62,22 @@ impl Thresholds {
         self.hot / 10.0
     }
 
-    /// The size above which a range splits, in a keyspace with `ranges` ranges. Requests are batched only
-    /// within a range, so more than one range per node makes each request more expensive.
-    pub fn size_limit(&self, ranges: usize, nodes: usize) -> u64 {
-        if self.grows && ranges >= nodes { self.bytes.saturating_mul(GROWTH) } else { self.bytes }
+    /// The size above which a range splits. `spread` is the number of its keyspace's ranges, or of the nodes that have one,
+    /// whichever is higher.
+    ///
+    /// Requests are batched only within a range, so a split pays only if it lets the keyspace reach another node.
+    pub fn size_limit(&self, spread: usize, nodes: usize) -> u64 {
+        if self.grows && spread >= nodes { self.bytes.saturating_mul(GROWTH) } else { self.bytes }
+    }
+
+    /// The size below which two neighbours merge, in a keyspace that has this many bytes on the average node.
+    pub fn merge_limit(&self, bytes_per_node: u64) -> u64 {
+        let most = if self.grows { self.bytes.saturating_mul(GROWTH) } else { self.bytes };
+        (bytes_per_node / 4).clamp(self.bytes / 2, most / 2)
     }
 
     /// Whether a load-based split is allowed for a range of size `bytes`, in a keyspace with `ranges` ranges.
-    /// Ranges never merge, so a moving hot spot must not leave an unlimited number of small ranges behind.
+    /// A moving hot spot must not leave small ranges behind faster than they merge.
     pub(crate) fn may_split(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
         bytes >= self.bytes / 8 || ranges < nodes * SMALL_RANGES_PER_NODE
     }

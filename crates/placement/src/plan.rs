@@ -3,6 +3,7 @@
 //! ```text
 //!   nodes, keyspaces, ranges ──▶ plan ──▶ next: changes to start now
 //!              ▲                      ├─▶ split: a range that is too large for a move
+//!              │                      ├─▶ merges: neighbours that become one range
 //!              │                      └─▶ blocked: required changes that cannot start, with explanations
 //!              └─── executed ◀─── next   repeated until there is nothing to change
 //! ```
@@ -17,6 +18,7 @@
 //! | load | move the leader or a replica of a busy range from a hot node to a cooler one |
 //! | balance | move a replica from a node with many replicas and bytes to one with few |
 //! | lead | move leaders to the preferred or the central region, and off the node that has the most; move the voters of a home nearer to it |
+//! | merge | move a replica to the nodes of a neighbour with which its range is due to merge |
 //!
 //! The planner considers the reasons in this order, and a later reason never undoes an earlier one. Each
 //! proposal brings the cluster closer to the goal of its reason, so planning converges. Two concurrent
@@ -29,6 +31,7 @@ mod explain;
 mod gain;
 mod heat;
 mod lead;
+mod merge;
 mod nearby;
 mod pieces;
 mod planner;
@@ -45,6 +48,7 @@ pub use central::{central_region, leader_region};
 pub use cluster::{Cluster, Health, Keyspace, Node, Prefer, Range};
 pub use explain::{Explanation, explain};
 pub use gain::{NoGain, is_cpu_bound, split_gain};
+pub use merge::{Bound, Demand, Judge, NoMerge, Pair, plan_merges, preview_merges};
 pub use quorum::meta_lacks_quorum;
 
 use crate::Replicas;
@@ -74,6 +78,8 @@ pub struct Plan {
     pub blocked: Vec<Blocked>,
     /// A range that must split before a change can start.
     pub split: Option<Split>,
+    /// The neighbours to merge now, the smallest first.
+    pub merges: Vec<Pair>,
 }
 
 /// A range that is too large for a move.
@@ -139,6 +145,8 @@ pub enum Reason {
     /// A node is the preferred leader of more ranges than another, or a preferred leader is in the wrong
     /// region, or the leader of a home is too far from its voters.
     Lead,
+    /// A range is due to merge with a neighbour on other nodes.
+    Merge,
 }
 
 impl fmt::Display for Reason {
@@ -152,6 +160,7 @@ impl fmt::Display for Reason {
             Self::Load => "load",
             Self::Balance => "balance",
             Self::Lead => "lead",
+            Self::Merge => "merge",
         })
     }
 }
@@ -177,12 +186,17 @@ pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
         blocked.retain(|one| cluster.keyspaces[&cluster.ranges[&one.range].keyspace].is_meta);
         return Plan { blocked, ..Plan::default() };
     }
+    let is_repairing = planner.has_required_work();
     balance::spread(&mut planner);
     balance::space(&mut planner);
+    let pairs = merge::hold(&mut planner);
     readers::propose(&mut planner);
     heat::propose(&mut planner);
     balance::balance(&mut planner);
     lead::propose(&mut planner);
+    if !is_repairing {
+        merge::propose(&mut planner, pairs);
+    }
     Plan { split: pieces::choose(&planner), ..planner.into_plan() }
 }
 
@@ -201,7 +215,7 @@ pub fn preview(mut cluster: Cluster, limits: &Limits) -> Plan {
         plan.next.iter().for_each(|proposal| cluster.apply(proposal));
         all.extend(plan.next.into_iter().map(|proposal| Proposal { round, ..proposal }));
     }
-    Plan { next: all, blocked, split }
+    Plan { next: all, blocked, split, merges: Vec::new() }
 }
 
 /// The maximum number of rounds in a preview. A cluster becomes stable much sooner.

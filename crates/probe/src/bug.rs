@@ -190,6 +190,20 @@ bugs! {
     OpenCoordinatorSealed = "open-coordinator-sealed",
     /// A coordinator refuses an outdated condition, although an earlier attempt may have committed.
     RefusalIgnoresVote = "refusal-ignores-vote",
+    /// Two ranges merge although they have folded an origin to different timestamps.
+    MergeUnequalFolds = "merge-unequal-folds",
+    /// A member confirms a freeze although it has received more of a stream in one range than in the other.
+    MergeUnequalStreams = "merge-unequal-streams",
+    /// The leader of a frozen range serves strict reads under its lease.
+    FrozenLease = "frozen-lease",
+    /// An origin's writes in a merged range report only the earlier admission of the two halves.
+    MergeKeepsAdmission = "merge-keeps-admission",
+    /// A reader of every change passes the changes that a sweep has dropped, without a reset.
+    DroppedChangesIgnored = "dropped-changes-ignored",
+    /// A replica serves kept changes before it has indexed those of a snapshot.
+    IndexTrustedAfterSnapshot = "index-trusted-after-snapshot",
+    /// A purge drops a tombstone and the ids of its key while a late copy of a write can still arrive.
+    PurgeIgnoresHorizon = "purge-ignores-horizon",
 }
 
 impl InjectedBug {

@@ -11,7 +11,7 @@
 //! - the metadata: span, epoch, origins with their folded timestamps, last commit timestamp, GC commit
 //!   timestamp;
 //! - the stored results of log writes, and the records of transactions;
-//! - values with their commit timestamps, versions and live ids, tombstones, and the id rows beside keys.
+//! - values with their commit timestamps, versions and live ids, tombstones, and the ids and kept changes beside keys.
 //!
 //! It omits data in which healthy replicas may differ (pitfall 25):
 //!
@@ -71,7 +71,10 @@ impl Auditor {
         if row_key == key::local::meta(self.range) {
             let meta = RangeMeta { gc_deps: Dependencies::default(), ..RangeMeta::decode(row)? };
             self.hash_row(row_key, &meta.encode());
-        } else if key::local::decode_id_window(row_key).is_some() {
+        } else if key::local::decode_id_window(row_key).is_some()
+            || row_key == key::local::sweep_times(self.range)
+            || row_key == key::local::keeping(self.range)
+        {
             self.hash_row(row_key, row);
         } else if key::local::decode_record(row_key).is_some() {
             let record = Record { deps: Dependencies::default(), ..Record::decode(row)? };
@@ -81,7 +84,7 @@ impl Auditor {
             let message = || format!("{row_key:02x?} has an unknown format");
             let decoded = key::base::decode(row_key);
             match decoded.ok_or_else(|| DecodeError::Damaged { what, message: message() })?.kind {
-                RowKind::Id(_) => self.hash_row(row_key, row),
+                RowKind::Id(_) | RowKind::Change(_) => self.hash_row(row_key, row),
                 RowKind::Value => {
                     let value =
                         ValueRow { deps: Dependencies::default(), ..ValueRow::decode(row)? };

@@ -20,6 +20,8 @@ const CHANGE_LEN: usize = size_of::<Change>() + 64;
 const ELEMENT_LEN: usize = 128;
 /// The most changes that one read examines. The caller holds a lock that apply needs.
 const EXAMINED_MAX: usize = 8192;
+/// Beyond this many starts, a merged buffer keeps only the latest.
+const LATER_STARTS_MAX: usize = 256;
 
 /// The state of a key after a change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -81,6 +83,8 @@ impl Change {
 #[derive(Clone, Debug, Default)]
 pub struct ChangeBuffer {
     from: Timestamp,
+    /// After a merge, the keys whose changes begin only after a later time than `from`.
+    later_starts: Vec<(KeySpan, Timestamp)>,
     to: Timestamp,
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
@@ -112,7 +116,31 @@ impl ChangeBuffer {
 
     /// The buffer has all changes after this time.
     pub fn from(&self) -> Timestamp {
-        self.from
+        self.later_starts.iter().map(|(_, start)| *start).fold(self.from, Timestamp::max)
+    }
+
+    /// The buffer has all changes of these keys after this time.
+    pub fn start_of(&self, keys: &KeySpan) -> Timestamp {
+        let later = self.later_starts.iter().filter(|(span, _)| span.intersection(keys).is_some());
+        later.map(|(_, start)| *start).fold(self.from, Timestamp::max)
+    }
+
+    /// The buffer of a merged range. Each half keeps its start, because the marks of an idle one are old.
+    pub fn join(halves: [(Self, &KeySpan); 2]) -> Self {
+        let mut joined = Self { from: halves[0].0.from.min(halves[1].0.from), ..Self::default() };
+        for (half, span) in halves {
+            joined.later_starts.extend(half.later_starts);
+            joined
+                .later_starts
+                .extend((half.from > joined.from).then(|| (span.clone(), half.from)));
+            joined.changes.extend(half.changes);
+            (joined.to, joined.bytes) = (joined.to.max(half.to), joined.bytes + half.bytes);
+        }
+        joined.changes.make_contiguous().sort_by_key(|change| change.commit_ts.time);
+        if joined.later_starts.len() > LATER_STARTS_MAX {
+            (joined.from, joined.later_starts) = (joined.from(), Vec::new());
+        }
+        joined
     }
 
     /// The time of the last entry.
@@ -139,7 +167,7 @@ impl ChangeBuffer {
             if self.bytes <= bytes_max && time >= oldest && time > self.from {
                 break;
             }
-            self.from = time;
+            self.from = self.from.max(time);
             self.bytes -= first.size();
             self.changes.pop_front();
         }
@@ -151,11 +179,11 @@ impl ChangeBuffer {
             self.changes.drain(..).partition(|change| child.contains(change.key.as_bytes()));
         let bytes = changes.iter().map(|change| change.size()).sum();
         (self.changes, self.bytes) = (kept, self.bytes - bytes);
-        Self { changes, bytes, ..*self }
+        Self { changes, bytes, later_starts: self.later_starts.clone(), ..*self }
     }
 
     /// Returns the changes of each span after its time. The spans are sorted and disjoint, and their times are
-    /// not below [`Self::from`].
+    /// not below [`Self::start_of`].
     pub fn read(&self, spans: &[(KeySpan, Timestamp)], budget: Budget) -> Buffered {
         let oldest = spans.iter().map(|(_, after)| *after).min().unwrap_or(self.to);
         let is_wanted = |change: &Change| {

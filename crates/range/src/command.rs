@@ -136,6 +136,7 @@ impl TransactionWrite {
     pub fn allows(op: &Op) -> bool {
         match op {
             Op::Add { .. } | Op::Edit(_) => true,
+            Op::Update(update) => !update.has_condition(),
             Op::Load(_) => false,
             _ => op.traits().returns == Returns::Version,
         }

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use latitude_storage::Kind;
@@ -76,9 +76,38 @@ struct SharedRow {
     key: Key,
     encoded: Bytes,
     decoded: OnceLock<Result<Arc<ValueRow>, DecodeError>>,
+    count: OnceLock<usize>,
+}
+
+impl SharedRow {
+    fn is_of(&self, keyspace: KeyspaceId, key: &Key) -> bool {
+        self.keyspace == keyspace && self.key == *key
+    }
 }
 
 impl SharedRows {
+    /// The bytes of the large row that a key had when it was last read.
+    pub fn last_of(&self, keyspace: KeyspaceId, key: &Key) -> Option<Bytes> {
+        self.rows().iter().find(|row| row.is_of(keyspace, key)).map(|row| row.encoded.clone())
+    }
+
+    /// Drops the row of a key that is no longer large.
+    pub(crate) fn forget(&self, keyspace: KeyspaceId, key: &Key) {
+        self.rows().retain(|row| !row.is_of(keyspace, key));
+    }
+
+    /// The elements or fields of a row. A shared one is counted only once.
+    pub(crate) fn count(&self, row: &ValueRow) -> usize {
+        let is_same = |shared: &&Arc<SharedRow>| matches!(shared.decoded.get(), Some(Ok(decoded)) if std::ptr::eq(&**decoded, row));
+        let shared = self.rows().iter().find(is_same).cloned();
+        let count = || row.content.count();
+        shared.map_or_else(count, |shared| *shared.count.get_or_init(count))
+    }
+
+    fn rows(&self) -> MutexGuard<'_, VecDeque<Arc<SharedRow>>> {
+        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Decodes the row of a key, or waits for the reader that is decoding the same bytes.
     pub(crate) fn decode(
         &self,
@@ -91,11 +120,15 @@ impl SharedRows {
     }
 
     fn find_or_add(&self, keyspace: KeyspaceId, key: &Key, encoded: Bytes) -> Arc<SharedRow> {
-        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = rows.iter().position(|row| row.keyspace == keyspace && row.key == *key);
-        let known = index.and_then(|index| rows.remove(index)).filter(|row| row.encoded == encoded);
+        let mut rows = self.rows();
+        let index = rows.iter().position(|row| row.is_of(keyspace, key));
+        // A clone of the same buffer needs no comparison.
+        let is_same =
+            |row: &Arc<SharedRow>| std::ptr::eq(&*row.encoded, &*encoded) || row.encoded == encoded;
+        let known = index.and_then(|index| rows.remove(index)).filter(is_same);
         let row = known.unwrap_or_else(|| {
-            Arc::new(SharedRow { keyspace, key: key.clone(), encoded, decoded: OnceLock::new() })
+            let (decoded, count) = Default::default();
+            Arc::new(SharedRow { keyspace, key: key.clone(), encoded, decoded, count })
         });
         // The new row stays even if it exceeds the limit alone.
         let mut bytes = rows.iter().chain([&row]).map(|row| row.encoded.len()).sum::<usize>();

@@ -20,6 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::command::{Audit, Expire, Split, Sweep, Transaction};
 use crate::extension::{self, Extension};
+use crate::freeze::Freeze;
+use crate::kept::sources::KeepChanges;
+use crate::purge::Purge;
 use crate::span_set::SpanSet;
 use crate::step::{EARLY_FINISH_TAG, Step};
 
@@ -53,6 +56,16 @@ pub enum EntryKind {
     RaiseRules = 17,
     /// From here on, a fold that wins a register replaces its dependencies.
     ReplaceDeps = 18,
+    /// The base stops changing for a merge.
+    Freeze = 19,
+    /// Two frozen ranges become one.
+    Merge = 20,
+    /// An attempt to merge ends.
+    Cancel = 21,
+    /// Sets how long the range keeps its changes.
+    KeepChanges = 22,
+    /// Drops the traces of deleted keys and replaced values.
+    Purge = 23,
 }
 
 /// A log entry.
@@ -98,6 +111,16 @@ pub enum Body {
     /// Kind [`EntryKind::ReplaceDeps`]: later folds [replace dependencies](crate::Rules::folds_replace_deps). It also
     /// raises the range to [`LOSING_FOLDS_RULES`](crate::LOSING_FOLDS_RULES), so that only winners change a register.
     ReplaceDeps,
+    /// Kind [`EntryKind::Freeze`]: the base ignores all later entries, until a `Cancel`.
+    Freeze(Freeze),
+    /// Kind [`EntryKind::Merge`]: this range and its frozen right neighbour become the range with this id.
+    Merge(RangeId),
+    /// Kind [`EntryKind::Cancel`]: the range with this id will never exist, unless a `Merge` came first.
+    Cancel(RangeId),
+    /// Kind [`EntryKind::KeepChanges`]: later entries store their changes for this long.
+    KeepChanges(KeepChanges),
+    /// Kind [`EntryKind::Purge`]: purges the first of these keys.
+    Purge(Purge),
 }
 
 /// A node's admission as an origin. Entries that change an origin carry it, so that a late entry has no
@@ -284,6 +307,11 @@ impl Entry {
             Body::Split(_) => EntryKind::Split,
             Body::RaiseRules(_) => EntryKind::RaiseRules,
             Body::ReplaceDeps => EntryKind::ReplaceDeps,
+            Body::Freeze(_) => EntryKind::Freeze,
+            Body::Merge(_) => EntryKind::Merge,
+            Body::Cancel(_) => EntryKind::Cancel,
+            Body::KeepChanges(_) => EntryKind::KeepChanges,
+            Body::Purge(_) => EntryKind::Purge,
         };
         let head = (kind as u8, header);
         let bytes = match &self.body {
@@ -303,6 +331,10 @@ impl Entry {
             Body::Split(split) => codec::encode(VERSION, &(head, split)),
             Body::RaiseRules(version) => codec::encode(VERSION, &(head, version)),
             Body::ReplaceDeps => codec::encode(VERSION, &head),
+            Body::Freeze(freeze) => codec::encode(VERSION, &(head, freeze)),
+            Body::Merge(into) | Body::Cancel(into) => codec::encode(VERSION, &(head, into)),
+            Body::KeepChanges(setting) => codec::encode(VERSION, &(head, setting)),
+            Body::Purge(purge) => codec::encode(VERSION, &(head, purge)),
         };
         bytes.into()
     }
@@ -327,11 +359,16 @@ impl Entry {
         const KEEPING: u8 = EntryKind::KeepingSweep as u8;
         const RAISE: u8 = EntryKind::RaiseRules as u8;
         const REPLACE: u8 = EntryKind::ReplaceDeps as u8;
+        const FREEZE: u8 = EntryKind::Freeze as u8;
+        const MERGE: u8 = EntryKind::Merge as u8;
+        const CANCEL: u8 = EntryKind::Cancel as u8;
+        const KEEP: u8 = EntryKind::KeepChanges as u8;
+        const PURGE: u8 = EntryKind::Purge as u8;
         match bytes {
             [
                 VERSION,
                 kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT | EXPIRE | KEEPING
-                | RAISE | REPLACE),
+                | RAISE | REPLACE | FREEZE | MERGE | CANCEL | KEEP | PURGE),
                 rest @ ..,
             ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
@@ -349,6 +386,11 @@ impl Entry {
                     REPLACE => {
                         codec::decode_to_end("log entry", rest).map(|()| Body::ReplaceDeps)?
                     }
+                    FREEZE => Body::Freeze(codec::decode_to_end("log entry", rest)?),
+                    MERGE => Body::Merge(codec::decode_to_end("log entry", rest)?),
+                    CANCEL => Body::Cancel(codec::decode_to_end("log entry", rest)?),
+                    KEEP => Body::KeepChanges(codec::decode_to_end("log entry", rest)?),
+                    PURGE => Body::Purge(codec::decode_to_end("log entry", rest)?),
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),
                     SEALED => {
@@ -371,12 +413,15 @@ impl Entry {
         }
     }
 
-    /// The entry to apply under the configuration at this log index. A split that was proposed under a
+    /// The entry to apply under the configuration at this log index. A split or a freeze that was proposed under a
     /// different configuration becomes an empty write.
     #[must_use]
     pub fn for_membership(self, members_at: u64) -> Self {
         match &self.body {
-            Body::Split(split) if split.members_at != members_at => {
+            Body::Split(Split { members_at: proposed, .. })
+            | Body::Freeze(Freeze { members_at: proposed, .. })
+                if *proposed != members_at =>
+            {
                 Self { body: Body::Write(Write::default()), ..self }
             }
             _ => self,
@@ -396,7 +441,8 @@ impl Entry {
 
     /// Whether an encoded entry scans many rows when it is applied, as a sweep does.
     pub fn reads_many(bytes: &[u8]) -> bool {
-        let kinds = [EntryKind::Sweep, EntryKind::KeepingSweep];
+        let kinds =
+            [EntryKind::Sweep, EntryKind::KeepingSweep, EntryKind::KeepChanges, EntryKind::Purge];
         kinds.iter().any(|kind| bytes.starts_with(&[VERSION, *kind as u8]))
     }
 

@@ -136,7 +136,7 @@ impl MergeContext {
         staged: &mut Staged<'_>,
     ) -> Result<ValueRow, ApplyError> {
         if !self.has_lives() {
-            return Ok(self.expire(key, row, staged));
+            return self.expire(key, row, staged);
         }
         let before = Lifetime::of(Some(&row));
         let mut lives = Lives::take(Some(&mut row))?;
@@ -147,7 +147,7 @@ impl MergeContext {
             staged.hint(key::node::expiry(expires, self.keyspace, key), false);
         }
         self.hint_hidden(key, &tombstone, before, staged);
-        Ok(self.store_expired(key, tombstone, staged))
+        self.store_expired(key, tombstone, staged)
     }
 
     /// Drops the hidden lives that no write can extend. No reader can notice that, so it is no change of the key.
@@ -194,7 +194,12 @@ impl MergeContext {
     }
 
     /// Replaces a row with its tombstone, and returns the tombstone.
-    pub(crate) fn expire(&self, key: &Key, row: ValueRow, staged: &mut Staged<'_>) -> ValueRow {
+    pub(crate) fn expire(
+        &self,
+        key: &Key,
+        row: ValueRow,
+        staged: &mut Staged<'_>,
+    ) -> Result<ValueRow, ApplyError> {
         if let Some(expires) = row.expires() {
             staged.hint(key::node::expiry(expires, self.keyspace, key), false);
         }
@@ -209,7 +214,7 @@ impl MergeContext {
         key: &Key,
         mut tombstone: ValueRow,
         staged: &mut Staged<'_>,
-    ) -> ValueRow {
+    ) -> Result<ValueRow, ApplyError> {
         if !InjectedBug::ExpiryNotAChange.is_on() {
             (tombstone.commit_ts, tombstone.ordinal) = (self.at.commit_ts, self.at.ordinal);
         }
@@ -221,11 +226,15 @@ impl MergeContext {
         staged.litter(key);
         staged.keep_replaced(key, &row_key, &tombstone);
         staged.record(key, &tombstone, self.at.commit_ts, Cause::Expired);
+        if self.rules.keeps_changes {
+            let old = self.old_state(key, staged)?;
+            self.keep(key, (old, &tombstone), (None, Cause::Expired), staged);
+        }
         match InjectedBug::ExpiryWithoutTombstone.is_on() {
             true => staged.delete(row_key),
             false => staged.put(row_key, tombstone.encode()),
         }
-        tombstone
+        Ok(tombstone)
     }
 
     /// Adds a hint for a row's new expiry, unless the hint for its `previous` one is due no later.

@@ -13,6 +13,7 @@ use crate::position::Since;
 use crate::reader::{ROW_WORK, Reader};
 use crate::result::ApplyError;
 use crate::row::{ValueRow, size};
+use crate::sweep_times::SweepTimes;
 
 /// The bytes that a page may read for each byte that it may return.
 const WORK_PER_BYTE: usize = 16;
@@ -57,9 +58,30 @@ impl Reader<'_> {
         page: &mut ChangePage,
         bytes_max: usize,
     ) -> Result<(), ApplyError> {
+        self.add_changes(span, (since.mark(), false), page, bytes_max)
+    }
+
+    /// Like [`Self::changed_since`] with a mark, but also adds the existing keys that have not changed.
+    pub fn existing_or_deleted_since(
+        &self,
+        span: &KeySpan,
+        mark: Timestamp,
+        page: &mut ChangePage,
+        bytes_max: usize,
+    ) -> Result<(), ApplyError> {
+        self.add_changes(span, (Some(mark), true), page, bytes_max)
+    }
+
+    fn add_changes(
+        &self,
+        span: &KeySpan,
+        (mark, adds_existing): (Option<Timestamp>, bool),
+        page: &mut ChangePage,
+        bytes_max: usize,
+    ) -> Result<(), ApplyError> {
         let meta = self.meta();
-        let mark = since.mark();
-        let is_reset = mark.is_some_and(|mark| mark < meta.gc_commit_ts.time)
+        let is_reset = mark.map(|mark| self.has_deletions_after(span, mark)).transpose()?
+            == Some(false)
             && !InjectedBug::ResetIgnored.is_on();
         let mark = mark.filter(|_| !is_reset);
         // A key without a row may have been deleted as late as this.
@@ -82,7 +104,7 @@ impl Reader<'_> {
                 page.hidden = page.hidden.max(row.hidden_at());
             }
             let is_changed = |mark| row.commit_ts.time > mark || self.has_deltas(&key);
-            if mark.map_or(row.exists(), is_changed) {
+            if mark.map_or(row.exists(), is_changed) || adds_existing && row.exists() {
                 let change = Change::of(key, row, Cause::Merged);
                 page.bytes += change.size();
                 page.changes.push(Arc::new(change));
@@ -91,6 +113,12 @@ impl Reader<'_> {
         page.resets.extend(is_reset.then(|| scanned.clone()));
         page.scanned.push(scanned);
         Ok(())
+    }
+
+    /// Whether the base still has the tombstone of each of these keys that was deleted after `mark`.
+    pub fn has_deletions_after(&self, keys: &KeySpan, mark: Timestamp) -> Result<bool, ApplyError> {
+        Ok(self.meta().gc_commit_ts.time <= mark
+            || SweepTimes::of(self.meta(), self.view())?.has_deletions_after(keys, mark))
     }
 
     /// The rows of a span. A single key needs no iterator of the store.

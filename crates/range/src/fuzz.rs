@@ -174,6 +174,14 @@ fn entries() -> Vec<Entry> {
         Body::Audit(Audit { format: 1 }),
         Body::RaiseRules(crate::LOSING_FOLDS_RULES),
         Body::ReplaceDeps,
+        Body::KeepChanges(crate::KeepChanges { ms: 600_000, directory: (1, 9) }),
+        Body::Purge(crate::Purge {
+            span: KeySpan::all(),
+            up_to: Timestamp::from_ms(9),
+            held_after: Timestamp::MAX,
+        }),
+        Body::Merge(RangeId(9)),
+        Body::Cancel(RangeId(9)),
     ]);
     bodies.into_iter().map(|body| entry(1_000, body)).collect()
 }

@@ -38,12 +38,29 @@ impl Garbage {
         Self { span, written: last_commit_ts.time, count: 0 }
     }
 
+    /// The garbage of a merged range.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        let span = match (self.span, other.span) {
+            (Some(one), Some(other)) => {
+                let end = one.end().zip(other.end()).map(|(one, other)| one.max(other));
+                KeySpan::new(one.start().min(other.start()), end)
+            }
+            (one, other) => one.or(other),
+        };
+        Self { span, written: self.written.max(other.written), count: self.count + other.count }
+    }
+
     /// Records an applied entry, and the keys at which it [wrote garbage](crate::Staged::take_littered).
     pub fn applied(&mut self, entry: &Entry, littered: Option<(Key, Key)>) {
         if let Body::Sweep(sweep) = &entry.body
             && sweep.clean_up_to().is_some_and(|clean| self.written <= clean)
         {
             self.span = None;
+        }
+        if matches!(entry.body, Body::Purge(_)) && self.span.is_some() {
+            // The bounds are deleted keys.
+            self.span = Some(KeySpan::all());
         }
         let Some((first, last)) = littered else { return };
         self.written = entry.commit_ts.time;

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use latitude_crdt::{
-    Content, Element, IdStatus, LockOp, Op, State, ValueType, Write, WritePosition,
+    Content, Element, IdStatus, LockOp, NewValue, Op, State, Update, ValueType, Write,
+    WritePosition,
 };
 use latitude_storage::{Column, key};
 use latitude_types::{
@@ -61,6 +62,15 @@ fn growth(
         }
         Op::CompareAndSet { new_value: None, .. } | Op::Lock(LockOp::Release { .. }) => &Op::Delete,
         Op::AddWithin { amount, .. } => &Op::Add { amount: *amount },
+        Op::Update(update) => &match update.value {
+            NewValue::Given(ref value) | NewValue::GivenIf(_, ref value) => {
+                Op::Put { value: value.clone() }
+            }
+            NewValue::Sum { amount, must_exist, .. } => {
+                let value = NewValue::Sum { amount, least: None, most: None, must_exist };
+                Op::Update(Box::new(Update { value, keeps_expiry: true }))
+            }
+        },
         op => op,
     };
     // A register discards a write that loses. A map stores it as a hidden copy, so there it counts as the winner.

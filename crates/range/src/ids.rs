@@ -62,6 +62,26 @@ impl Window {
         expires_at(self.newest_birth)
     }
 
+    /// Adds the results of the same client in a neighbouring range. `None` if one of them differs.
+    fn join(&mut self, mut other: Self, now: Timestamp) -> Option<()> {
+        self.newest_birth = self.newest_birth.max(other.newest_birth);
+        self.answered_below = self.answered_below.max(other.answered_below);
+        let answered_below = self.answered_below;
+        for answers in [&mut self.answers, &mut other.answers] {
+            answers.retain(|sequence, stored| {
+                *sequence >= answered_below && now <= expires_at(stored.birth)
+            });
+        }
+        for (sequence, stored) in other.answers {
+            let joined = match self.answers.remove(&sequence) {
+                Some(own) => own.join(stored)?,
+                None => stored,
+            };
+            self.answers.insert(sequence, joined);
+        }
+        Some(())
+    }
+
     fn encode(&self) -> Vec<u8> {
         let fingerprints =
             || self.answers.values().map(|stored| stored.fingerprint.map(u64::to_be_bytes));
@@ -98,6 +118,23 @@ struct Stored {
 }
 
 impl Stored {
+    /// One result for two under the same sequence. Two ranges may have aborted a transaction for different reasons.
+    fn join(self, other: Self) -> Option<Self> {
+        if !self.is_same_write(other.birth, other.fingerprint) {
+            return None;
+        }
+        let done = match (self.answer.done, other.answer.done) {
+            (own, other) if own == other => own,
+            (
+                WriteResult::Vote(own @ Vote::Decided(Outcome::Aborted(_))),
+                WriteResult::Vote(other @ Vote::Decided(Outcome::Aborted(_))),
+            ) => WriteResult::Vote(Vote::Decided(Outcome::decide([Some(own), Some(other)])?)),
+            _ => return None,
+        };
+        let fingerprint = self.fingerprint.or(other.fingerprint);
+        Some(Self { birth: self.birth, answer: StoredResult { done }, fingerprint })
+    }
+
     /// A missing fingerprint matches any, because a retry may span the upgrade that enables them.
     fn is_same_write(&self, birth: Timestamp, fingerprint: Option<u64>) -> bool {
         self.birth == birth
@@ -259,6 +296,17 @@ impl IdTable {
     /// A copy for a new range, with every window marked as dirty.
     pub(crate) fn copied(&self) -> Self {
         Self { dirty: self.windows.keys().copied().collect(), ..self.clone() }
+    }
+
+    /// The ids of a merged range whose last commit timestamp is `now`. `None` if the two tables disagree about a result.
+    pub(crate) fn join(mut self, other: Self, now: Timestamp) -> Option<Self> {
+        for (client, window) in other.windows {
+            self.windows.entry(client).or_default().join(window, now)?;
+        }
+        self.by_expiry =
+            self.windows.iter().map(|(client, window)| (window.expires_at(), *client)).collect();
+        self.expire(now);
+        Some(self.copied())
     }
 
     /// Loads a row of the base.

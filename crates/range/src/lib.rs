@@ -19,6 +19,7 @@
 //! | --- | --- |
 //! | stored formats | `entry`, `thin`, `command`, `extension`, `delta`, `row`, `meta`, `codec` |
 //! | applying an entry (start here) | `range`, `staged`, `open_rows`, `read_set`, `merge`, `split`, `result` |
+//! | merges of ranges | `freeze`, `range::join`, `sweep_times` |
 //! | retried writes | `ids`, `id_rows` |
 //! | local writes | `overlay`, `fold`, `version_bounds` |
 //! | transactions | `transaction`, `step`, `record`, `key_locks`, `decision`, `salvage` |
@@ -44,6 +45,7 @@ mod extension;
 mod feed;
 mod finishes;
 mod fold;
+mod freeze;
 #[cfg(test)]
 mod fuzz;
 mod garbage;
@@ -53,6 +55,7 @@ mod id_rows;
 mod ids;
 mod image;
 mod injected;
+mod kept;
 mod key_locks;
 mod lives;
 mod lock;
@@ -61,6 +64,7 @@ mod meta;
 mod open_rows;
 mod overlay;
 mod position;
+mod purge;
 mod query;
 mod range;
 mod read_set;
@@ -80,6 +84,7 @@ mod staged;
 mod step;
 mod sweep;
 mod sweep_cursor;
+mod sweep_times;
 mod thin;
 mod touch;
 mod transaction;
@@ -102,15 +107,19 @@ pub use extension::Extension;
 pub use feed::ChangePage;
 pub use finishes::{Finish, Finishes};
 pub use fold::{FoldCursor, capped, has_folded};
+pub use freeze::{Freeze, Merging};
 pub use garbage::{Garbage, GarbageRow};
 pub use growth::{Prospect, counted_bytes};
 pub use history::{History, Replaced, Rewind};
 pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
+pub use kept::page::KeptPage;
+pub use kept::sources::KeepChanges;
+pub use kept::{ChangeDetail, KeyState, TRANSACTION_KEPT_BYTES_MAX};
 pub use key_locks::{KeyLock, Locks, RECORD_BYTES_MAX, RECORDS_MAX};
 pub use latitude_crdt::{
-    Content, Edit, Element, Expected, Listing, Load, LockOp, Op, OpError, Returns, Sibling,
-    Touched, Traits, Value, ValueType, saturated,
+    Content, Edit, Element, Expected, INTEGER_LEN_MAX, Listing, Load, LockOp, NewValue, Op,
+    OpError, Returns, Sibling, Touched, Traits, Update, Value, ValueType, saturated,
 };
 pub use meta::{
     LIVES_RULES, LOCKS_RULES, LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta,
@@ -118,7 +127,9 @@ pub use meta::{
 };
 pub use overlay::{Overlay, Unfolded, VisibleDeltas};
 pub use position::{Position, Since};
+pub use purge::{Purge, PurgePlan};
 pub use query::{Query, Reduction};
+pub use range::join::JoinError;
 pub use range::{Applied, Range, Reply};
 pub use read_set::ReadSet;
 pub use reader::{Page, Reader, ScanRequest, ScanRow};

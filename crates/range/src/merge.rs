@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 
 use latitude_crdt::{
-    Content, MergeError, Op, Outcome, Returns, State, ValueType, Write, WritePosition, saturated,
+    Content, MergeError, Op, Outcome, Returns, State, ValueType, Write, WritePosition, integer,
+    saturated,
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, KeyspaceId, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Key, KeySpan, KeyspaceId, RangeId, Timestamp, WriteTime,
 };
 
 use crate::changes::Cause;
@@ -18,6 +19,7 @@ use crate::entry::Operation;
 use crate::expiry::Lifetime;
 use crate::id_rows::StagedIds;
 use crate::injected;
+use crate::kept::KeyState;
 use crate::lives::Lives;
 use crate::meta::{LOSING_FOLDS_RULES, RangeMeta, Rules};
 use crate::result::{ApplyError, Refusal, WriteResult};
@@ -27,6 +29,7 @@ use crate::staged::Staged;
 /// The log position of a merge, and the keyspace and type of its value.
 #[derive(Clone, Copy)]
 pub(crate) struct MergeContext {
+    pub(crate) range: RangeId,
     pub(crate) keyspace: KeyspaceId,
     pub(crate) value_type: ValueType,
     /// The range's rules at this position.
@@ -53,6 +56,8 @@ enum Merged {
     OutOfBounds { found: i128, deps: Dependencies },
     /// The sum would have left 64 bits.
     Overflow,
+    /// The register holds no integer.
+    NotInteger,
     /// The key is full.
     Full,
 }
@@ -60,7 +65,7 @@ enum Merged {
 /// The parts of a key's row that the result of a write reveals.
 struct Stored {
     version: WriteTime,
-    /// Zero unless the key is a counter.
+    /// Zero unless the write is an add.
     sum: i128,
     deps: Dependencies,
 }
@@ -77,6 +82,18 @@ struct Target<'a> {
     row_key: Vec<u8>,
     /// Whether the old row is still staged or stored, so that a history can keep it.
     is_readable: bool,
+    op: &'a Op,
+    /// The state of a row that was taken out of the open rows, if the range keeps its changes.
+    taken: Option<Option<KeyState>>,
+    /// Whether the write is a second copy.
+    is_duplicate: bool,
+}
+
+impl<'a> Target<'a> {
+    fn new(keyspace: KeyspaceId, key: &'a Key, op: &'a Op) -> Self {
+        let row_key = key::base::value_key(keyspace, key);
+        Self { key, row_key, is_readable: true, op, taken: None, is_duplicate: false }
+    }
 }
 
 /// A key before a write.
@@ -108,6 +125,7 @@ impl MergeContext {
         let at = WritePosition { commit_ts, ordinal };
         let folded = meta.folded_by_all(&[]);
         Self {
+            range: meta.id,
             keyspace,
             value_type,
             rules,
@@ -181,6 +199,7 @@ impl MergeContext {
         let overflow = WriteResult::Overflow { write: 0 };
         Ok(Ok(match self.merge(key, write, ttl_ms, deps, Cause::Written, staged)? {
             Merged::Overflow => (overflow, Dependencies::default()),
+            Merged::NotInteger => (WriteResult::NotInteger { write: 0 }, Dependencies::default()),
             Merged::Full => return Ok(Err(Refusal::Full)),
             Merged::Mismatch { found, deps } => (WriteResult::Mismatch { found }, deps),
             Merged::OutOfBounds { found, deps } => {
@@ -305,8 +324,7 @@ impl MergeContext {
         cause: Cause,
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
-        let row_key = key::base::value_key(self.keyspace, key);
-        let mut target = Target { key, row_key, is_readable: true };
+        let mut target = Target::new(self.keyspace, key, write.op);
         if self.has_lives() {
             return self.merge_into_life(target, write, ttl_ms, deps, cause, staged);
         }
@@ -325,6 +343,8 @@ impl MergeContext {
         // A replica that has read the row must drop its dependencies like one that has not (INV-9).
         let replaces = self.replaces_if_it_wins(write) && state.version < Some(write.time());
         let old_deps = old_deps.filter(|_| !replaces);
+        let keeps_expiry =
+            matches!(write.op, Op::Update(update) if update.keeps_expiry && state.exists());
         let mut ids = StagedIds { staged, keyspace: self.keyspace, key };
         let outcome = state.merge(self.value_type, write, &mut ids).map_err(into_apply_error)?;
         match outcome {
@@ -334,6 +354,8 @@ impl MergeContext {
             Outcome::OutOfBounds { found } => {
                 return Ok(Merged::OutOfBounds { found, deps: old_deps.unwrap_or_default() });
             }
+            Outcome::Overflow => return Ok(Merged::Overflow),
+            Outcome::NotInteger => return Ok(Merged::NotInteger),
             Outcome::Applied { .. } | Outcome::Duplicate => {}
         }
         injected::drop_live_ids(&mut state.content);
@@ -353,8 +375,15 @@ impl MergeContext {
         };
         // The first copy of a write has set the expiry, which a later write may have removed.
         let ttl_ms = ttl_ms.filter(|_| outcome != Outcome::Duplicate);
-        let row = row.expiring(before.merge(self.value_type, write.time(), ttl_ms).expires);
-        Ok(Merged::Into(self.store(target, row, before, cause, staged)))
+        let lifetime = match keeps_expiry {
+            true => before,
+            false => before.merge(self.value_type, write.time(), ttl_ms),
+        };
+        let sum_in_register =
+            row.value().filter(|_| matches!(write.op, Op::Update(_))).and_then(|sum| integer(sum));
+        target.is_duplicate = outcome == Outcome::Duplicate;
+        let stored = self.store(target, row.expiring(lifetime.expires), before, cause, staged)?;
+        Ok(Merged::Into(Stored { sum: sum_in_register.map_or(stored.sum, i128::from), ..stored }))
     }
 
     /// Like [`Self::merge`], for a key with [lives](crate::lives).
@@ -374,9 +403,7 @@ impl MergeContext {
                 return Ok(Merged::Full);
             }
             staged.open(&target.row_key)?;
-            let (row, is_readable) = staged.take_open(&target.row_key, now).unzip();
-            target.is_readable = is_readable.unwrap_or(true);
-            row
+            self.take_open(&mut target, staged)
         } else if write.logged.is_some() {
             self.current(key, staged)?
         } else {
@@ -412,7 +439,8 @@ impl MergeContext {
         });
         injected::drop_live_ids(&mut row.content);
         self.hint_hidden(key, &row, before, staged);
-        Ok(Merged::Into(self.store(target, row, before, cause, staged)))
+        target.is_duplicate = outcome == Outcome::Duplicate;
+        Ok(Merged::Into(self.store(target, row, before, cause, staged)?))
     }
 
     /// Takes a collection out of the open rows, unless it is full. Its writes have no conditions, so the caller
@@ -426,10 +454,17 @@ impl MergeContext {
         if !self.has_room(staged.open(&target.row_key)?, write) {
             return Ok(Loaded::Full);
         }
-        let (row, is_readable) = staged.take_open(&target.row_key, self.at.commit_ts.time).unzip();
-        target.is_readable = is_readable.unwrap_or(true);
+        let row = self.take_open(target, staged);
         let lifetime = Lifetime::of(row.as_ref());
         Ok(Loaded::previous(row, lifetime))
+    }
+
+    /// Takes an open row, and notes what a history and a kept change need of it.
+    fn take_open(&self, target: &mut Target<'_>, staged: &mut Staged<'_>) -> Option<ValueRow> {
+        let (row, is_readable) = staged.take_open(&target.row_key, self.at.commit_ts.time).unzip();
+        target.is_readable = is_readable.unwrap_or(true);
+        target.taken = self.rules.keeps_changes.then(|| KeyState::of_existing(row.as_ref()));
+        row
     }
 
     /// Reads as much of the old row as the write needs. Expires a due register that it reads for its value.
@@ -473,18 +508,12 @@ impl MergeContext {
         old_expiry: Option<Timestamp>,
         cause: Cause,
         staged: &mut Staged<'_>,
-    ) {
+    ) -> Result<(), ApplyError> {
         let mut row = ValueRow { commit_ts: self.at.commit_ts, ordinal: self.at.ordinal, ..row };
         staged.fit_in_row(&mut row.deps);
-        let row_key = key::base::value_key(self.keyspace, key);
-        let target = Target { key, row_key, is_readable: true };
-        self.store(
-            target,
-            row,
-            Lifetime { expires: old_expiry, ..Lifetime::default() },
-            cause,
-            staged,
-        );
+        let (touch, before) =
+            (Op::Touch(None), Lifetime { expires: old_expiry, ..Lifetime::default() });
+        self.store(Target::new(self.keyspace, key, &touch), row, before, cause, staged).map(drop)
     }
 
     /// Stages the new row with its hint and its change. If it is already due, stages its tombstone. Every new version
@@ -496,13 +525,13 @@ impl MergeContext {
         before: Lifetime,
         cause: Cause,
         staged: &mut Staged<'_>,
-    ) -> Stored {
-        let Target { key, row_key, is_readable } = target;
+    ) -> Result<Stored, ApplyError> {
+        let Target { key, row_key, is_readable, op, taken, is_duplicate } = target;
         if let Some(bounds) = staged.bounds.filter(|_| self.value_type == ValueType::Register) {
             bounds.raise(&row_key, &row);
         }
         if self.is_due(&row) && !InjectedBug::ExpiredFoldShown.is_on() {
-            return self.expire(key, row, staged).into();
+            return Ok(self.expire(key, row, staged)?.into());
         }
         if let Some(expires) = row.expires() {
             self.hint(key, expires, before.expires, staged);
@@ -513,6 +542,12 @@ impl MergeContext {
         // Below `LOSING_FOLDS_RULES`, a fold that loses gets here. It changes no value.
         if self.value_type != ValueType::Register || before.version != Some(row.version) {
             staged.record(key, &row, self.at.commit_ts, cause);
+            if self.rules.keeps_changes {
+                let old = taken.map_or_else(|| self.old_state(key, staged), Ok)?;
+                if !(is_duplicate && KeyState::is_shown_by(old.as_ref(), &row)) {
+                    self.keep(key, (old, &row), (Some(op), cause), staged);
+                }
+            }
         }
         if !row.exists() {
             staged.release(&row_key);
@@ -525,11 +560,11 @@ impl MergeContext {
         } else if staged.keeps_open(self.value_type) {
             let stored = Stored { version: row.version, sum: 0, deps: row.deps.clone() };
             staged.put_open(row_key, row);
-            return stored;
+            return Ok(stored);
         } else {
             staged.put(row_key, row.encode());
         }
-        row.into()
+        Ok(row.into())
     }
 }
 
@@ -574,6 +609,7 @@ pub(crate) fn replaces_value(op: &Op) -> bool {
         | Op::Transact
         | Op::Touch(_)
         | Op::Load(_)
+        | Op::Update(_)
         | Op::Edit(_) => false,
     }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::entry::Admission;
+use crate::freeze::Merging;
 
 const VERSION: u8 = 1;
 
@@ -25,6 +26,8 @@ pub const LOCKS_RULES: u32 = 3;
 const REPLACES_DEPS_BIT: u32 = 1 << 8;
 /// The bit of [`Rules::has_lives`] in the stored number, and in the entry that raises the rules.
 pub const LIVES_RULES: u32 = 1 << 9;
+/// The bit of [`Rules::keeps_changes`] in the stored number.
+const KEEPS_CHANGES_BIT: u32 = 1 << 10;
 
 /// A range's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,10 +48,11 @@ pub struct RangeMeta {
     pub log_only: bool,
     /// The commit timestamp of the last entry applied; [`CommitTimestamp::ZERO`] before the first.
     pub last_commit_ts: CommitTimestamp,
-    /// The commit timestamp of the split that created the range. Every entry of the range is above it.
+    /// The commit timestamp of the split or the freeze that created the range. Every entry of the range is above it.
     pub floor: CommitTimestamp,
-    /// Never set. Stored metadata has a byte for it.
-    pub freeze: Option<Timestamp>,
+    /// Its latest attempt to merge. The files of a recovery store it under the other name.
+    #[serde(rename = "freeze")]
+    pub merging: Option<Merging>,
     /// The nodes that accept local writes, and how far each is folded.
     pub origins: Vec<Origin>,
     /// The largest commit timestamp of a dropped tombstone.
@@ -74,6 +78,8 @@ pub struct Rules {
     pub folds_replace_deps: bool,
     /// Whether keys of other types than register expire without waiting for their origins, and keep hidden lives.
     pub has_lives: bool,
+    /// Whether each change is stored with its old value. Unlike the others, it can be switched off.
+    pub keeps_changes: bool,
 }
 
 impl Rules {
@@ -88,14 +94,19 @@ impl From<u32> for Rules {
     fn from(stored: u32) -> Self {
         let folds_replace_deps = stored & REPLACES_DEPS_BIT != 0;
         let has_lives = stored & LIVES_RULES != 0;
-        Self { version: stored & !(REPLACES_DEPS_BIT | LIVES_RULES), folds_replace_deps, has_lives }
+        let keeps_changes = stored & KEEPS_CHANGES_BIT != 0;
+        let version = stored & !(REPLACES_DEPS_BIT | LIVES_RULES | KEEPS_CHANGES_BIT);
+        Self { version, folds_replace_deps, has_lives, keeps_changes }
     }
 }
 
 impl From<Rules> for u32 {
-    fn from(Rules { version, folds_replace_deps, has_lives }: Rules) -> Self {
+    fn from(Rules { version, folds_replace_deps, has_lives, keeps_changes }: Rules) -> Self {
         let bit = |is_set, bit| if is_set { bit } else { 0 };
-        version | bit(folds_replace_deps, REPLACES_DEPS_BIT) | bit(has_lives, LIVES_RULES)
+        version
+            | bit(folds_replace_deps, REPLACES_DEPS_BIT)
+            | bit(has_lives, LIVES_RULES)
+            | bit(keeps_changes, KEEPS_CHANGES_BIT)
     }
 }
 
@@ -163,7 +174,7 @@ impl RangeMeta {
             log_only,
             last_commit_ts: CommitTimestamp::ZERO,
             floor: CommitTimestamp::ZERO,
-            freeze: None,
+            merging: None,
             origins: Vec::new(),
             gc_commit_ts: CommitTimestamp::ZERO,
             gc_deps: Dependencies::default(),
@@ -171,7 +182,7 @@ impl RangeMeta {
         }
     }
 
-    /// Whether a split created the range.
+    /// Whether a split or a merge created the range.
     pub fn is_child(&self) -> bool {
         self.floor > CommitTimestamp::ZERO
     }

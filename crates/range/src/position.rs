@@ -29,6 +29,8 @@ use crate::codec;
 const VERSION: u8 = 1;
 const VERSION_WITH_UNFOLDED: u8 = 2;
 const VERSION_COMPACT: u8 = 3;
+/// A bit of the version byte: the watch reports every change.
+const EVERY_CHANGE: u8 = 0x80;
 const CHECKSUM_LEN: usize = 4;
 /// The limits of a position that a client sends.
 const LEN_MAX: usize = 4 << 20;
@@ -46,13 +48,15 @@ pub enum Since {
     Start,
     /// The changes with a commit timestamp above this mark.
     After(Timestamp),
+    /// The changes after this time, or after the last entry of the replica that first serves the keys, if that is earlier.
+    Past(Timestamp),
 }
 
 impl Since {
     /// The mark, if a replica has served the keys.
     pub fn mark(self) -> Option<Timestamp> {
         match self {
-            Self::Now | Self::Start => None,
+            Self::Now | Self::Start | Self::Past(_) => None,
             Self::After(mark) => Some(mark),
         }
     }
@@ -94,6 +98,8 @@ pub struct Position {
     pub keyspace: KeyspaceId,
     /// Whether the encoding includes the unfolded deltas.
     pub encodes_unfolded: bool,
+    /// Whether the watch reports every change.
+    pub every_change: bool,
     span: KeySpan,
     /// Each entry holds up to the next one. The first is at the start of the span, and neighbours differ.
     marks: BTreeMap<Vec<u8>, Mark>,
@@ -113,7 +119,7 @@ impl Position {
     ) -> Self {
         let marks =
             BTreeMap::from([(span.start().to_vec(), (since, OriginTimestamps::default()).into())]);
-        Self { cluster, keyspace, encodes_unfolded: false, span, marks }
+        Self { cluster, keyspace, encodes_unfolded: false, every_change: false, span, marks }
     }
 
     /// The watched keys.
@@ -229,14 +235,14 @@ impl Position {
         let version = if self.encodes_unfolded { VERSION_WITH_UNFOLDED } else { VERSION };
         let marks: Vec<_> =
             self.marks.iter().map(|(start, mark)| (start, self.encoded(mark))).collect();
-        seal(&[version], &(self.cluster, self.keyspace, &self.span, marks))
+        seal(&[self.first_byte(version)], &(self.cluster, self.keyspace, &self.span, marks))
     }
 
     /// Encodes the whole position in fewer bytes if it has many marks. That form takes no continuation.
     pub fn encode_compact(&self) -> Vec<u8> {
         let marks = compact::encode(&self.marks);
         seal(
-            &[VERSION_COMPACT],
+            &[self.first_byte(VERSION_COMPACT)],
             &(self.cluster, self.keyspace, &self.span, self.encodes_unfolded, marks),
         )
     }
@@ -246,6 +252,10 @@ impl Position {
         let marks = spans.into_iter().flat_map(|span| self.marks_within(span));
         let marks: BTreeMap<_, _> = marks.map(|(span, mark)| (span, self.encoded(mark))).collect();
         seal(&[], &marks)
+    }
+
+    fn first_byte(&self, version: u8) -> u8 {
+        if self.every_change { version | EVERY_CHANGE } else { version }
     }
 
     fn encoded<'a>(&self, mark: &'a Mark) -> Encoded<'a> {
@@ -260,13 +270,16 @@ impl Position {
     /// # Errors
     /// [`Reason::PositionInvalid`].
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        let position = match bytes {
-            _ if bytes.len() > LEN_MAX => None,
-            [VERSION, rest @ ..] => Self::parse::<ShortMark>(rest, false),
-            [VERSION_WITH_UNFOLDED, rest @ ..] => Self::parse::<Mark>(rest, true),
-            [VERSION_COMPACT, rest @ ..] => Self::parse_compact(rest),
-            _ => None,
-        };
+        let position =
+            bytes.split_first().filter(|_| bytes.len() <= LEN_MAX).and_then(|(first, rest)| {
+                let position = match first & !EVERY_CHANGE {
+                    VERSION => Self::parse::<ShortMark>(rest, false),
+                    VERSION_WITH_UNFOLDED => Self::parse::<Mark>(rest, true),
+                    VERSION_COMPACT => Self::parse_compact(rest),
+                    _ => None,
+                };
+                Some(Self { every_change: first & EVERY_CHANGE != 0, ..position? })
+            });
         position.ok_or_else(|| {
             let message = "the position is corrupt or truncated: pass it exactly as the watch returned \
                  it, or start a new watch with the initial content";
@@ -281,7 +294,9 @@ impl Position {
         let (cluster, keyspace, span, marks): Head<M> = unseal(&mut rest)?;
         let marks: BTreeMap<_, Mark> =
             marks.into_iter().map(|(start, mark)| (start, mark.into())).collect();
-        let mut position = Self { cluster, keyspace, encodes_unfolded, span, marks }.checked()?;
+        let mut position =
+            Self { cluster, keyspace, encodes_unfolded, every_change: false, span, marks }
+                .checked()?;
         while !rest.is_empty() {
             for (span, mark) in unseal::<Vec<(KeySpan, M)>>(&mut rest)? {
                 let mark: Mark = mark.into();
@@ -302,7 +317,7 @@ impl Position {
         }
         let (cluster, keyspace, span, encodes_unfolded, marks): CompactHead<_> = unseal(&mut rest)?;
         let marks = compact::decode(marks).filter(|_| rest.is_empty())?;
-        Self { cluster, keyspace, encodes_unfolded, span, marks }.checked()
+        Self { cluster, keyspace, encodes_unfolded, every_change: false, span, marks }.checked()
     }
 
     fn checked(self) -> Option<Self> {

@@ -1,5 +1,6 @@
 //! Applies log entries.
 
+pub(crate) mod join;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use crate::entry::{Admission, Body, Entry, Operation, Segment, SegmentDelta};
 use crate::extension;
 use crate::fold::has_folded;
 use crate::ids::{IdTable, Lookup, StoredResult};
+use crate::kept::sources::Keeping;
 use crate::key_locks::Locks;
 use crate::merge::MergeContext;
 use crate::meta::{LOSING_FOLDS_RULES, NEWEST_RULES, Origin, OriginState, RangeMeta};
@@ -24,6 +26,7 @@ use crate::result::{ApplyError, Refusal, WriteResult};
 use crate::row::FOLDED;
 use crate::staged::Staged;
 use crate::sweep::{self, Change};
+use crate::sweep_times::SweepTimes;
 
 /// One key range, replayed identically on every replica.
 ///
@@ -34,8 +37,12 @@ pub struct Range {
     meta: RangeMeta,
     ids: IdTable,
     locks: Arc<Locks>,
-    /// Whether it is a new child, whose records have no rows yet.
+    /// Whether a split or a merge has just made it, so that its records have no rows yet.
     is_unstaged: bool,
+    /// The sweep times of such a range.
+    unstaged_sweep_times: Option<SweepTimes>,
+    /// Its sources of kept changes.
+    unstaged_keeping: Option<Keeping>,
     /// The error of an entry that failed, perhaps half-way. The state in memory is then invalid.
     failed: Option<ApplyError>,
 }
@@ -79,7 +86,33 @@ impl Range {
             ids.load(client, &row)?;
         }
         let locks = Arc::new(Locks::load(id, view)?);
-        Ok(Self { meta, ids, locks, is_unstaged: false, failed: None })
+        Ok(Self {
+            meta,
+            ids,
+            locks,
+            is_unstaged: false,
+            unstaged_sweep_times: None,
+            unstaged_keeping: None,
+            failed: None,
+        })
+    }
+
+    fn unstaged(
+        meta: RangeMeta,
+        ids: IdTable,
+        locks: Arc<Locks>,
+        sweep_times: Option<SweepTimes>,
+        keeping: Option<Keeping>,
+    ) -> Self {
+        Self {
+            meta,
+            ids,
+            locks,
+            is_unstaged: true,
+            unstaged_sweep_times: sweep_times,
+            unstaged_keeping: keeping,
+            failed: None,
+        }
     }
 
     /// The range's metadata after the last entry applied.
@@ -151,7 +184,15 @@ impl Range {
         if entry.commit_ts <= self.meta.last_commit_ts || entry.commit_ts <= self.meta.floor {
             return Ok(refuse_all(Refusal::StaleTimestamp));
         }
-        self.meta.last_commit_ts = entry.commit_ts;
+        if self.meta.freeze().is_some() {
+            self.meta.apply_frozen(&entry.body);
+            if self.meta.freeze().is_some() {
+                self.stage(staged);
+                return Ok(refuse_all(Refusal::Frozen));
+            }
+        }
+        let previous = std::mem::replace(&mut self.meta.last_commit_ts, entry.commit_ts);
+        staged.kept.begin_entry();
         self.ids.expire(entry.commit_ts.time);
         let applied = if entry.keyspace != self.meta.keyspace || entry.range != self.meta.id {
             refuse_all(Refusal::KeyspaceChanged)
@@ -168,6 +209,11 @@ impl Range {
                 Body::Seal(of) => self.seal(*of),
                 Body::Sealed(of, last) => self.sealed(*of, *last, entry.commit_ts),
                 Body::Sweep(sweep) => self.sweep(sweep, staged)?,
+                Body::Purge(purge) => {
+                    let plan = purge.plan(&self.meta, entry.commit_ts.time, staged)?;
+                    self.collect(plan.changes, staged)?;
+                    purge.forget_bounds(&self.meta, staged)?;
+                }
                 Body::Expire(expire) => {
                     expire.apply(
                         &self.meta,
@@ -176,7 +222,13 @@ impl Range {
                         staged,
                     )?;
                 }
-                Body::Split(split) => child = self.split(split, staged).map(Box::new),
+                Body::Split(split) => child = self.split(split, staged)?.map(Box::new),
+                Body::Freeze(freeze) => {
+                    self.meta.begin_freeze(*freeze, self.locks.records().next().is_some())
+                }
+                Body::Cancel(attempt) => self.meta.end_attempt(*attempt),
+                // Only a frozen base can merge.
+                Body::Merge(_) => {}
                 Body::RaiseRules(version) => {
                     self.meta.rules.raise(*version);
                     self.check_can_apply()?;
@@ -184,6 +236,9 @@ impl Range {
                 Body::ReplaceDeps => {
                     self.meta.rules.raise(LOSING_FOLDS_RULES);
                     self.meta.rules.folds_replace_deps = true;
+                }
+                Body::KeepChanges(setting) => {
+                    setting.apply(&mut self.meta, previous.time, staged)?
                 }
                 // The caller audits the state after this entry.
                 Body::Audit(_) => {}
@@ -194,6 +249,14 @@ impl Range {
             }
             Applied { replies, child }
         };
+        if staged.kept.has_gap
+            && let Some(mut keeping) = Keeping::staged(self.meta.id, staged)?
+        {
+            keeping.forget(self.meta.id, self.meta.span.start(), entry.commit_ts.time);
+            // The omitted change may have had the value of an ancestor's change.
+            keeping.drop_ended(entry.commit_ts.time);
+            keeping.stage(self.meta.id, staged);
+        }
         self.stage(staged);
         Ok(applied)
     }
@@ -204,11 +267,23 @@ impl Range {
 
     /// Returns the child. Both ranges keep the ids, so that a retry finds its first result in either. Records are
     /// divided by key.
-    fn split(&mut self, split: &Split, staged: &mut Staged<'_>) -> Option<Self> {
-        let meta = split.divide(&mut self.meta)?;
+    fn split(
+        &mut self,
+        split: &Split,
+        staged: &mut Staged<'_>,
+    ) -> Result<Option<Self>, ApplyError> {
+        let Some(meta) = split.divide(&mut self.meta) else { return Ok(None) };
         let locks = Arc::new(self.locks.within(&meta));
         self.shrink_records(staged);
-        Some(Self { meta, ids: self.ids.copied(), locks, is_unstaged: true, failed: None })
+        let sweep_times = SweepTimes::staged(self.meta.id, staged)?.map(|whole| {
+            whole.within(&self.meta.span).stage(self.meta.id, staged);
+            whole.within(&meta.span)
+        });
+        let keeping = Keeping::staged(self.meta.id, staged)?.map(|whole| {
+            whole.within(&self.meta.span).stage(self.meta.id, staged);
+            whole.for_child(&meta)
+        });
+        Ok(Some(Self::unstaged(meta, self.ids.copied(), locks, sweep_times, keeping)))
     }
 
     /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is
@@ -296,7 +371,16 @@ impl Range {
     /// commit timestamp.
     fn sweep(&mut self, sweep: &Sweep, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
         let plan = sweep::plan(&self.meta, self.meta.last_commit_ts.time, sweep, staged)?;
-        for change in plan.into_changes() {
+        self.collect(plan.into_changes(), staged)?;
+        self.meta.gc_deps.seen.drop_up_to(&sweep.stable);
+        Ok(())
+    }
+
+    /// Makes the changes of a sweep or a purge.
+    fn collect(&mut self, changes: Vec<Change>, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
+        let mut dropped = Vec::new();
+        let mut keeping = Keeping::staged(self.meta.id, staged)?;
+        for change in changes {
             match change {
                 Change::Id { row } => {
                     staged.release(&row);
@@ -306,20 +390,41 @@ impl Range {
                     // A client that finds the key absent inherits the tombstone's dependencies from the
                     // metadata.
                     self.meta.gc_commit_ts = self.meta.gc_commit_ts.max(commit_ts);
+                    dropped.extend(
+                        key::base::key_of_value(&row).map(|(_, key)| (key, commit_ts.time)),
+                    );
                     self.meta.gc_deps.join(&deps);
                     staged.fit_in_row(&mut self.meta.gc_deps);
                     staged.release(&row);
                     staged.delete(row);
                 }
+                Change::Kept { key, id } => {
+                    keeping.iter_mut().for_each(|it| it.forget(id.range, key.as_bytes(), id.time));
+                    let row = key::base::change_key(self.meta.keyspace, &key, id);
+                    staged.release(&row);
+                    staged.delete(row);
+                    staged.index_change(id, None);
+                }
                 Change::Trimmed { row, value } => staged.put(row, value),
             }
         }
-        self.meta.gc_deps.seen.drop_up_to(&sweep.stable);
+        if let Some(mut keeping) = keeping.filter(|_| self.meta.rules.keeps_changes) {
+            let now_ms = self.meta.last_commit_ts.time.ms();
+            keeping.drop_ended(Timestamp::from_ms(now_ms.saturating_sub(keeping.age_max_ms())));
+            keeping.stage(self.meta.id, staged);
+        }
+        if !dropped.is_empty()
+            && let Some(mut times) = SweepTimes::staged(self.meta.id, staged)?
+        {
+            dropped.iter().for_each(|(key, time)| times.raise(key, *time));
+            times.stage(self.meta.id, staged);
+        }
         Ok(())
     }
 
     /// Folds the segment's deltas above F into the base, in order. A segment that begins above F is skipped
-    /// entirely, because the deltas in the gap would be lost. The fold stops before the first write to a locked key.
+    /// entirely, because the deltas in the gap would be lost. The fold stops before the first write to a locked key,
+    /// and once the entry is full of kept changes.
     fn apply_segment(
         &mut self,
         commit_ts: CommitTimestamp,
@@ -354,13 +459,14 @@ impl Range {
             if is_folded || delta.origin_ts > to {
                 continue;
             }
+            let is_locked = !delta.is_decision() && self.locks.is_locked(delta.key.as_bytes());
+            if is_locked || staged.kept.is_entry_full() {
+                to = folded.max(Timestamp(delta.origin_ts.0.saturating_sub(1)));
+                break;
+            }
             if delta.is_decision() {
                 self.fold_decision(&delta, staged)?;
                 continue;
-            }
-            if self.locks.is_locked(delta.key.as_bytes()) {
-                to = folded.max(Timestamp(delta.origin_ts.0.saturating_sub(1)));
-                break;
             }
             // No origin accepts an operation that is invalid for the type. If one did, that must not stop
             // every replica.
@@ -381,6 +487,9 @@ impl Range {
         operation: &Operation,
         staged: &mut Staged<'_>,
     ) -> Result<Reply, ApplyError> {
+        if staged.kept.is_entry_full() {
+            return Ok(Reply::refused(Refusal::EntryFull));
+        }
         let limits_sums = operation.limits_sums();
         let context = MergeContext { limits_sums, ..self.merge_context(commit_ts, ordinal) };
         if matches!(operation.op, Op::Transact)
@@ -448,13 +557,19 @@ impl Range {
         Ok(Reply { result: Ok(done), duplicate: false, deps })
     }
 
-    /// Stages the metadata and the id windows that have changed; for a new child, all of them and its records.
+    /// Stages the metadata and the id windows that have changed; for a new range, all of its own rows.
     pub fn stage(&mut self, staged: &mut Staged<'_>) {
         let range = self.meta.id;
         if std::mem::take(&mut self.is_unstaged) {
             for record in self.locks.records() {
                 staged.put(key::local::record(range, &record.id), record.encode());
             }
+        }
+        if let Some(times) = self.unstaged_sweep_times.take() {
+            times.stage(range, staged);
+        }
+        if let Some(keeping) = self.unstaged_keeping.take() {
+            keeping.stage(range, staged);
         }
         for (client, row) in self.ids.take_dirty(self.meta.last_commit_ts.time) {
             let key = key::local::id_window(range, client);

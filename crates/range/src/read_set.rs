@@ -18,6 +18,7 @@ pub struct ReadSet<'a> {
     meta: &'a RangeMeta,
     bounds: &'a VersionBounds,
     row_keys: Vec<Vec<u8>>,
+    /// Whether a history or the kept changes need the rows that are overwritten.
     has_history: bool,
     has_spans: bool,
 }
@@ -25,12 +26,18 @@ pub struct ReadSet<'a> {
 impl<'a> ReadSet<'a> {
     /// Starts an empty set for a replica.
     pub fn new(meta: &'a RangeMeta, bounds: &'a VersionBounds) -> Self {
-        Self { meta, bounds, row_keys: Vec::new(), has_history: false, has_spans: false }
+        Self {
+            meta,
+            bounds,
+            row_keys: Vec::new(),
+            has_history: meta.rules.keeps_changes,
+            has_spans: false,
+        }
     }
 
     /// Includes the rows that the entries overwrite, if `has_history`.
     pub fn keeping_replaced(self, has_history: bool) -> Self {
-        Self { has_history, ..self }
+        Self { has_history: has_history || self.has_history, ..self }
     }
 
     /// Adds the rows of an entry.

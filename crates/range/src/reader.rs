@@ -254,13 +254,29 @@ impl<'a> Reader<'a> {
     }
 
     fn stored_shared(&self, key: &Key) -> Result<Option<Arc<ValueRow>>, ApplyError> {
-        let Some(row) = self.encoded(key)? else { return Ok(None) };
-        Ok(Some(match self.decoder {
-            Decoder::Shared(shared) if row.len() > SMALL_WORK_BYTES_MAX => {
-                shared.decode(self.meta.keyspace, key, row)?
+        let decode = |row: Bytes| self.decode(&row).map(Arc::new);
+        let Decoder::Shared(shared) = self.decoder else {
+            return self.encoded(key)?.map(decode).transpose();
+        };
+        let keyspace = self.meta.keyspace;
+        let last = shared.last_of(keyspace, key).unwrap_or_default();
+        match self.view.get_likely(Column::Base, &key::base::value_key(keyspace, key), &last)? {
+            Some(row) if row.len() > SMALL_WORK_BYTES_MAX => {
+                Ok(Some(shared.decode(keyspace, key, row)?))
             }
-            _ => Arc::new(self.decode(&row)?),
-        }))
+            small => {
+                shared.forget(keyspace, key);
+                small.map(decode).transpose()
+            }
+        }
+    }
+
+    /// The number of elements or fields in a row that this reader has returned.
+    pub fn count(&self, row: &ValueRow) -> usize {
+        match self.decoder {
+            Decoder::Shared(shared) => shared.count(row),
+            Decoder::Unlimited | Decoder::Limited(_) => row.content.count(),
+        }
     }
 
     fn encoded(&self, key: &Key) -> Result<Option<Bytes>, ApplyError> {
@@ -634,7 +650,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The rows of values in the base, in order. A key may have any number of id rows: after some of them a
+    /// The rows of values in the base, in order. A key may have any number of ids and changes: after some of them a
     /// new scan skips the rest.
     fn values(
         &self,
@@ -662,7 +678,7 @@ impl<'a> Reader<'a> {
                 ids += 1;
                 if ids == IDS_STEPPED_MAX {
                     ids = 0;
-                    let beside = key::base::id_span(keyspace, &of.key);
+                    let beside = key::base::beside_value(keyspace, &of.key);
                     match reverse {
                         true => rest.end = beside.start,
                         false => rest.start = beside.end,

@@ -5,6 +5,7 @@ use latitude_types::{Error, OperationId, RangeId, Reason, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
+use crate::kept::TRANSACTION_KEPT_BYTES_MAX;
 use crate::step::Vote;
 
 /// The result of a log write.
@@ -27,7 +28,7 @@ pub enum WriteResult {
         /// The current sum.
         found: i64,
     },
-    /// The amount was added to the counter.
+    /// The amount was added to the counter or the register.
     Added {
         /// The new version.
         version: WriteTime,
@@ -52,6 +53,11 @@ pub enum WriteResult {
     /// An add would have moved a sum out of 64 bits, or has violated a bound of a sum that is beyond them. Unlike a
     /// refusal this is stored, so that a late copy cannot take effect after the client has seen the error.
     Overflow {
+        /// Its index among the writes of a transaction, otherwise 0.
+        write: u32,
+    },
+    /// An add has found a register that holds no integer. It is stored like [`Self::Overflow`].
+    NotInteger {
         /// Its index among the writes of a transaction, otherwise 0.
         write: u32,
     },
@@ -88,6 +94,12 @@ pub enum Refusal {
     StaleDirectory,
     /// An early Finish has found no yes vote of a transaction with writes.
     NotPrepared,
+    /// The base is frozen for a merge: propose again once that has ended.
+    Frozen,
+    /// The entry has kept too many bytes of changes: propose again.
+    EntryFull,
+    /// The kept changes of a transaction would be too large.
+    TooManyChanges,
 }
 
 impl Refusal {
@@ -98,6 +110,18 @@ impl Refusal {
                 Reason::LeaderChanged,
                 "the write was not applied because its commit timestamp is out of order: retry",
             ),
+            Self::EntryFull => Error::new(
+                Reason::LeaderChanged,
+                "the write was not applied because its log entry has changed too many large values: retry",
+            ),
+            Self::TooManyChanges => Error::new(
+                Reason::BatchTooLarge,
+                format!(
+                    "the keyspace keeps its changes, and the old and new values of the transaction exceed \
+                     {TRANSACTION_KEPT_BYTES_MAX} bytes in one range: divide it"
+                ),
+            )
+            .with_remedy(),
             Self::Locked(_) => Error::new(
                 Reason::DeadlineExceeded,
                 "the write was not applied because an open transaction has locked its key: retry, and see \
@@ -111,6 +135,10 @@ impl Refusal {
             Self::NotPrepared => Error::new(
                 Reason::LockLost,
                 "the transaction has no lock in the range that an early Finish should release",
+            ),
+            Self::Frozen => Error::new(
+                Reason::RangeFrozen,
+                "the range is merging with its neighbour, and accepts no log write for a moment: retry",
             ),
             Self::Moved => Error::new(
                 Reason::RangeMoved,

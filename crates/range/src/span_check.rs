@@ -18,6 +18,7 @@ use crate::span_report::SpanReport;
 use crate::span_rows::{SpanRows, Tally};
 use crate::staged::Staged;
 use crate::step::Abort;
+use crate::sweep_times::SweepTimes;
 
 /// Checks the spans of one step, and counts their rows. It changes no row.
 pub(crate) struct SpanCheck<'a> {
@@ -43,7 +44,7 @@ impl<'a> SpanCheck<'a> {
         on_row: impl FnMut(&ValueRow),
     ) -> Result<Option<Abort>, ApplyError> {
         let failed = Some(Abort::Condition(index));
-        if !self.has_all_changes_since(mark) {
+        if !self.has_all_changes_since(span, mark, staged)? {
             return Ok(failed);
         }
         let Some(report) = self.report else {
@@ -117,8 +118,17 @@ impl<'a> SpanCheck<'a> {
     }
 
     /// Step 1: no deletion since the scan has lost its tombstone. A mark from the future would hide every change.
-    fn has_all_changes_since(&self, mark: Timestamp) -> bool {
-        self.context.swept <= mark && mark < self.context.at.commit_ts.time
+    fn has_all_changes_since(
+        &self,
+        span: &KeySpan,
+        mark: Timestamp,
+        staged: &Staged<'_>,
+    ) -> Result<bool, ApplyError> {
+        let MergeContext { range, swept, at, .. } = self.context;
+        let has_deletions = swept <= mark
+            || SweepTimes::staged(range, staged)?
+                .is_some_and(|times| times.has_deletions_after(span, mark));
+        Ok(has_deletions && mark < at.commit_ts.time)
     }
 
     /// Step 2: the scan has seen this row, and the row is still valid.

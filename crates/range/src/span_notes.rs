@@ -72,13 +72,17 @@ impl SpanNotes {
                 expire.keys.iter().for_each(|key| self.note_key(key.as_bytes()));
             }
             // Apply fails a mark below a swept tombstone, and refuses a span that has left the range.
-            Body::Sweep(_) | Body::Split(_) => {}
+            Body::Sweep(_) | Body::Purge(_) | Body::Split(_) => {}
             // These change no row.
             Body::Admit(_)
             | Body::AdmitAgain(_)
             | Body::Seal(_)
             | Body::Sealed(..)
             | Body::Audit(_)
+            | Body::Freeze(_)
+            | Body::Merge(_)
+            | Body::Cancel(_)
+            | Body::KeepChanges(_)
             | Body::RaiseRules(_)
             | Body::ReplaceDeps => {}
         }

@@ -45,7 +45,7 @@ impl<'a> SpanRows<'a> {
             }
             ids += 1;
             if ids >= IDS_STEPPED_MAX {
-                self.rest.start = base::id_span(self.keyspace, &key).end;
+                self.rest.start = base::beside_value(self.keyspace, &key).end;
                 self.stored = Box::new(self.staged.scan(self.rest.clone()));
             }
         }

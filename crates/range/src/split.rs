@@ -19,6 +19,7 @@ impl Split {
             id: self.child,
             span: right,
             floor: parent.last_commit_ts,
+            merging: None,
             ..parent.clone()
         })
     }

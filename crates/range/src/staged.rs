@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_crdt::ValueType;
-use latitude_storage::key::Span;
+use latitude_storage::key::base::ChangeId;
+use latitude_storage::key::{self, Span};
 use latitude_storage::{Batch, Column, Result, View};
 use latitude_types::{CommitTimestamp, Dependencies, EXACT_RANGES_MAX, Floors, Key, Timestamp};
 
 use crate::changes::{Cause, Change, Recording};
 use crate::finishes::Finish;
 use crate::history::Replaced;
+use crate::kept;
 use crate::open_rows::{OpenRow, OpenRows};
 use crate::record::Record;
 use crate::result::ApplyError;
@@ -40,8 +42,9 @@ pub struct Staged<'a> {
     pub(crate) ttl_writes: u64,
     pub(crate) has_folded_write: bool,
     released: Vec<Vec<u8>>,
-    /// The expiry hints to write, with their values, and to delete, in order. They are not part of the base.
-    hints: Vec<(Vec<u8>, Option<&'static [u8]>)>,
+    /// The expiry hints and index rows to write, with their values, and to delete, in order. They are not part of the base.
+    hints: Vec<(Vec<u8>, Option<Bytes>)>,
+    pub(crate) kept: kept::Tally,
     pub(crate) first_hint: Option<Timestamp>,
     /// `None` if the range has no watch, or if the changes were too large.
     recording: Option<Recording>,
@@ -69,6 +72,7 @@ impl<'a> Staged<'a> {
             has_folded_write: false,
             released: Vec::new(),
             hints: Vec::new(),
+            kept: kept::Tally::default(),
             first_hint: None,
             recording: None,
             replaced: Vec::new(),
@@ -144,13 +148,23 @@ impl<'a> Staged<'a> {
 
     /// Writes an expiry hint, or deletes it.
     pub(crate) fn hint(&mut self, row: Vec<u8>, exists: bool) {
-        self.hints.push((row, exists.then_some(&[][..])));
+        self.hints.push((row, exists.then(Bytes::new)));
     }
 
     /// Writes an expiry hint with this value, which is due at `time`.
     pub(crate) fn put_hint(&mut self, row: Vec<u8>, value: &'static [u8], time: Timestamp) {
-        self.hints.push((row, Some(value)));
+        self.hints.push((row, Some(Bytes::from_static(value))));
         self.first_hint = Some(self.first_hint.map_or(time, |first| first.min(time)));
+    }
+
+    /// Writes the index row of a kept change with this content, or deletes it.
+    pub(crate) fn index_change(&mut self, id: ChangeId, content: Option<Vec<u8>>) {
+        self.hints.push((key::node::change(id), content.map(Bytes::from)));
+    }
+
+    /// Whether the kept changes have become so large that no further entry should join the batch.
+    pub fn is_full(&self) -> bool {
+        self.kept.is_batch_full()
     }
 
     /// The number of rows written with an expiry.
@@ -317,7 +331,7 @@ impl<'a> Staged<'a> {
         }
         for (row, value) in self.hints {
             match value {
-                Some(value) => batch.put(Column::Node, row, Bytes::from_static(value)),
+                Some(value) => batch.put(Column::Node, row, value),
                 None => batch.delete(Column::Node, row),
             }
         }

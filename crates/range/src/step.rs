@@ -14,6 +14,7 @@
 
 use latitude_types::{CommitTimestamp, Key, KeySpan, KeyspaceId, NodeId, WriteTime};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::codec::{self, DecodeError};
 use crate::command::Transaction;
@@ -167,6 +168,10 @@ pub enum Abort {
     TooManyBytes(u64),
     /// This write would have moved a sum out of 64 bits.
     Overflow(u32),
+    /// Its kept changes in the range would exceed [`TRANSACTION_KEPT_BYTES_MAX`](crate::TRANSACTION_KEPT_BYTES_MAX).
+    TooManyChanges,
+    /// This write adds to a register that holds no integer.
+    NotInteger(u32),
 }
 
 impl Step {
@@ -283,6 +288,21 @@ impl Attempt {
 }
 
 impl Prepare {
+    /// Whether its transaction has a key or a span in a range that this part does not name. The part must lie in that range.
+    pub fn lacks_keys_in(&self, keyspace: KeyspaceId, range: &KeySpan) -> bool {
+        let written = self.part.writes.iter().map(|write| &write.key);
+        let named: BTreeSet<&Key> = self.part.checked_keys().chain(written).collect();
+        let mut keys = self
+            .attempt
+            .keys
+            .iter()
+            .filter(|(of, key)| *of == keyspace && range.contains(key.as_bytes()));
+        let spans = self.attempt.reads.spans.iter().filter(|(of, _)| *of == keyspace);
+        let spans =
+            SpanSet::from(Vec::from_iter(spans.filter_map(|(_, span)| span.intersection(range))));
+        keys.any(|(_, key)| !named.contains(key)) || spans != self.part.spans().within(range)
+    }
+
     /// Converts an index in the part to one in the whole transaction.
     pub(crate) fn renumber(&self, abort: Abort) -> Abort {
         let whole = |indexes: &[u32], index: u32| *indexes.get(index as usize).unwrap_or(&index);
@@ -291,6 +311,7 @@ impl Prepare {
             Abort::Bound(index) => Abort::Bound(whole(&self.write_indexes, index)),
             Abort::Full(index) => Abort::Full(whole(&self.write_indexes, index)),
             Abort::Overflow(index) => Abort::Overflow(whole(&self.write_indexes, index)),
+            Abort::NotInteger(index) => Abort::NotInteger(whole(&self.write_indexes, index)),
             other => other,
         }
     }

@@ -5,6 +5,7 @@
 //!   ‹key› value          an old tombstone: dropped; its commit timestamp and dependencies go to the metadata
 //!                        any other row: the stable part of its dependencies is dropped
 //!   ‹key› id id id│id …  oldest births first: dropped, up to the first that must stay; then the next key
+//!   ‹key› changes        the same, by their age
 //! ```
 //!
 //! A sweep is a log entry, so that every replica drops the same rows at the same log position (INV-9). Its
@@ -20,13 +21,14 @@
 use std::collections::BTreeMap;
 
 use latitude_crdt::Horizon;
-use latitude_storage::key::base::{self, RowKind};
+use latitude_storage::key::base::{self, ChangeId, RowKind};
 use latitude_types::{
     CommitTimestamp, Dependencies, Key, NodeId, OPERATION_ID_LIFETIME, Timestamp,
 };
 
 use crate::codec::DecodeError;
 use crate::command::Sweep;
+use crate::kept::sources::Keeping;
 use crate::meta::{OriginState, RangeMeta};
 use crate::result::ApplyError;
 use crate::row::ValueRow;
@@ -34,9 +36,9 @@ use crate::staged::Staged;
 
 /// A row counts as one unit of work, plus one for each of this many bytes. The rows that an entry drops
 /// depend on this value, so it is part of the format.
-const BYTES_OF_WORK: usize = 1024;
+pub(crate) const BYTES_OF_WORK: usize = 1024;
 /// The cost of scanning a row in addition to its bytes.
-const ROW_BYTES: usize = 128;
+pub(crate) const ROW_BYTES: usize = 128;
 
 /// The changes that a sweep makes, and the garbage that it must leave.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -69,7 +71,9 @@ pub(crate) enum Change {
     Id { row: Vec<u8> },
     /// Drops a tombstone. No write that is older than the deletion can arrive any more.
     Deleted { row: Vec<u8>, commit_ts: CommitTimestamp, deps: Dependencies },
-    /// Rewrites a row with fewer dependencies.
+    /// Drops a kept change and its index row.
+    Kept { key: Key, id: ChangeId },
+    /// Rewrites a row with fewer dependencies, or without replaced values.
     Trimmed { row: Vec<u8>, value: Vec<u8> },
 }
 
@@ -127,7 +131,7 @@ impl Remaining {
 }
 
 /// The horizon of a range, if its last commit timestamp has this time.
-fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
+pub(crate) fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
     // All deltas of a sealed origin are folded, and no more can arrive.
     let origins = meta.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
     let last = CommitTimestamp { time: now, ..meta.last_commit_ts };
@@ -144,6 +148,10 @@ pub(crate) fn plan(
     let mut plan = SweepPlan::default();
     let Some(span) = sweep.span.intersection(&meta.span) else { return Ok(plan) };
     let horizon = horizon(meta, now);
+    let keep_changes_ms = Keeping::staged(meta.id, base)?.map_or(0, |keeping| keeping.age_max_ms());
+    // A scan counts a tombstone as work, so it passes the changes of only a limited number of deleted keys.
+    let sweep =
+        &Sweep { keep_deletes_ms: sweep.keep_deletes_ms.max(keep_changes_ms), ..sweep.clone() };
     let mut rest = base::value_span(meta.keyspace, &span);
     let first = Key::new(span.start()).ok().filter(|_| span.start() == sweep.span.start());
     if let (Some(birth), Some(first)) = (sweep.ids_from, first) {
@@ -153,14 +161,12 @@ pub(crate) fn plan(
         let mut beyond = None;
         for found in base.scan(rest.clone()) {
             let (row_key, row) = found?;
-            let base::Row { key, kind, .. } =
-                base::decode(&row_key).ok_or_else(|| DecodeError::Damaged {
-                    what: "key of a row",
-                    message: "it has an unknown format".into(),
-                })?;
+            let base::Row { key, kind, .. } = decode_key(&row_key)?;
             let birth = match kind {
                 RowKind::Value => None,
                 RowKind::Id(id) => Some(id.birth),
+                // The changes follow all ids.
+                RowKind::Change(_) => Some(Timestamp::MAX),
             };
             if plan.work >= sweep.work_max.max(1) as usize {
                 plan.next = Some((key, birth));
@@ -168,16 +174,26 @@ pub(crate) fn plan(
             }
             plan.work += 1 + row.len() / BYTES_OF_WORK;
             plan.bytes += ROW_BYTES + row_key.len() + row.len();
-            match birth {
-                None => plan.sweep_value(&horizon, now, sweep, &row_key, &row)?,
-                Some(birth) if horizon.can_drop_id(birth) => {
+            match kind {
+                RowKind::Value => plan.sweep_value(&horizon, now, sweep, &row_key, &row)?,
+                RowKind::Id(id) if horizon.can_drop_id(id.birth) => {
                     plan.changes.push(Change::Id { row: row_key.to_vec() });
                 }
-                Some(birth) => {
+                RowKind::Id(id) => {
                     // The other ids of the key are younger.
-                    plan.remaining.add_due(droppable_at(birth));
+                    plan.remaining.add_due(droppable_at(id.birth));
                     plan.rows_left += 1;
                     beyond = Some(base::id_span(meta.keyspace, &key).end);
+                    break;
+                }
+                RowKind::Change(id) if id.time.plus_ms(keep_changes_ms) <= now => {
+                    plan.changes.push(Change::Kept { key, id });
+                }
+                RowKind::Change(id) => {
+                    let kept_until = id.time.plus_ms(keep_changes_ms);
+                    plan.remaining.add_due(kept_until);
+                    plan.rows_left += u64::from(kept_until <= droppable_at(now));
+                    beyond = Some(base::beside_value(meta.keyspace, &key).end);
                     break;
                 }
             }
@@ -190,8 +206,15 @@ pub(crate) fn plan(
     Ok(plan)
 }
 
+pub(crate) fn decode_key(row_key: &[u8]) -> Result<base::Row, DecodeError> {
+    base::decode(row_key).ok_or_else(|| DecodeError::Damaged {
+        what: "key of a row",
+        message: "it has an unknown format".into(),
+    })
+}
+
 /// The horizon at which an id born at `time`, or a tombstone written then, may be dropped.
-fn droppable_at(time: Timestamp) -> Timestamp {
+pub(crate) fn droppable_at(time: Timestamp) -> Timestamp {
     time.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }
 

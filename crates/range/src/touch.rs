@@ -44,7 +44,7 @@ impl MergeContext {
             _ => ValueRow { version: now, ..row }.expiring(expires.or(Some(NEVER))),
         };
         let version = row.version;
-        self.store_touched(key, row, old_expiry, Cause::Written, staged);
+        self.store_touched(key, row, old_expiry, Cause::Written, staged)?;
         Ok(Ok((WriteResult::Written { version }, read_deps)))
     }
 
@@ -57,7 +57,7 @@ impl MergeContext {
         let old = self.stored(&delta.key, staged)?;
         if let Some(row) = delta.touch(old.as_ref(), self.swept) {
             let cause = Cause::Folded(delta.origin, delta.origin_ts);
-            self.store_touched(&delta.key, row, old.and_then(|old| old.expires()), cause, staged);
+            self.store_touched(&delta.key, row, old.and_then(|old| old.expires()), cause, staged)?;
         }
         Ok(())
     }

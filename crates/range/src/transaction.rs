@@ -1,6 +1,6 @@
 //! Checks and applies conditions and writes on keys of one range.
 
-use latitude_crdt::{Content, Op, ValueType, Write, WritePosition};
+use latitude_crdt::{Content, Op, Outcome, Returns, ValueType, Write, WritePosition};
 use latitude_types::{CommitTimestamp, Dependencies, KeySpan, OperationId, OperationKind};
 
 use crate::command::{Condition, Precondition, Transaction, TransactionWrite};
@@ -83,7 +83,11 @@ impl Transaction {
                 return Ok(Ok((WriteResult::Failed { condition }, deps)));
             }
             Some(Abort::Overflow(write)) => return Ok(Ok((WriteResult::Overflow { write }, deps))),
+            Some(Abort::NotInteger(write)) => {
+                return Ok(Ok((WriteResult::NotInteger { write }, deps)));
+            }
             Some(Abort::Full(_)) => return Ok(Err(Refusal::Full)),
+            Some(Abort::TooManyChanges) => return Ok(Err(Refusal::TooManyChanges)),
             Some(_) => return Ok(Err(Refusal::InvalidOp)),
         }
         let mut existed = Vec::new();
@@ -128,7 +132,7 @@ impl Transaction {
     ) -> Result<Checked, ApplyError> {
         let (value_type, mut checked) = (context.value_type, Checked::default());
         let is_valid = |TransactionWrite { op, .. }: &TransactionWrite| {
-            (TransactionWrite::allows(op) || matches!(op, Op::AddWithin { .. }))
+            (TransactionWrite::allows(op) || op.traits().returns == Returns::Sum)
                 && op.check(value_type, OperationKind::Log).is_ok()
         };
         if !self.writes.iter().all(is_valid) {
@@ -154,25 +158,52 @@ impl Transaction {
                 return Ok(checked.aborted(Abort::Condition(index)));
             }
         }
-        // A register has no bounds, and is never full.
-        for (index, write) in (0..).zip(&self.writes).filter(|_| value_type != ValueType::Register)
-        {
-            let (row, absent) = (context.peek(&write.key, staged)?, Content::Deleted);
-            let content = row.as_deref().map_or(&absent, |row| &row.content);
-            if matches!(write.op, Op::AddWithin { .. }) {
-                checked.depend_on(row.as_deref(), value_type);
-            }
-            if content.violates_bounds(&write.op) {
-                return Ok(checked.aborted(Abort::Bound(index)));
-            }
-            if context.limits_sums && content.overflows(&write.op) {
-                return Ok(checked.aborted(Abort::Overflow(index)));
-            }
-            if !content.has_room_for(value_type, &write.op, &write.removed_ids) {
-                return Ok(checked.aborted(Abort::Full(index)));
+        for (index, write) in (0..).zip(&self.writes) {
+            if let Some(abort) = write.check(index, context, &mut checked, staged)? {
+                return Ok(checked.aborted(abort));
             }
         }
+        if context.keeps_too_much(&self.writes, staged)? {
+            return Ok(checked.aborted(Abort::TooManyChanges));
+        }
         Ok(checked)
+    }
+}
+
+impl TransactionWrite {
+    /// Finds the reason why the write with this index would fail on the current row of its key.
+    fn check(
+        &self,
+        index: u32,
+        context: MergeContext,
+        checked: &mut Checked,
+        staged: &mut Staged<'_>,
+    ) -> Result<Option<Abort>, ApplyError> {
+        let (op, value_type) = (&self.op, context.value_type);
+        // A plain write to a register never fails, so it reads no row.
+        if value_type == ValueType::Register && !matches!(op, Op::Update(_)) {
+            return Ok(None);
+        }
+        // This expires a due key, which a Finish would not do.
+        let (row, absent) = (context.peek(&self.key, staged)?, Content::Deleted);
+        let content = row.as_deref().map_or(&absent, |row| &row.content);
+        if matches!(op, Op::AddWithin { .. } | Op::Update(_)) {
+            checked.depend_on(row.as_deref(), value_type);
+        }
+        Ok(if let Op::Update(update) = op {
+            let failure = update.value_after(row.as_deref().map(|row| row.version), content).err();
+            failure.map(|outcome| match outcome {
+                Outcome::Overflow => Abort::Overflow(index),
+                Outcome::NotInteger => Abort::NotInteger(index),
+                _ => Abort::Bound(index),
+            })
+        } else if content.violates_bounds(op) {
+            Some(Abort::Bound(index))
+        } else if context.limits_sums && content.overflows(op) {
+            Some(Abort::Overflow(index))
+        } else {
+            (!content.has_room_for(value_type, op, &self.removed_ids)).then_some(Abort::Full(index))
+        })
     }
 }
 

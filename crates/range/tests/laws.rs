@@ -209,6 +209,8 @@ proptest! {
                     Err(Refusal::IdReused) => prop_assert!(false, "all copies have one birth"),
                     Err(Refusal::NotFolded) => prop_assert!(false, "nothing needs to be folded"),
                     Err(Refusal::InvalidOp) => prop_assert!(false, "these are operations of registers"),
+                    Err(Refusal::Frozen) => prop_assert!(false, "no entry freezes the range"),
+                    Err(Refusal::EntryFull | Refusal::TooManyChanges) => prop_assert!(false, "no change is kept"),
                     Err(Refusal::Full) => prop_assert!(false, "a register is never full"),
                     Ok(done) if reply.duplicate => prop_assert_eq!(Some(&done), effects.get(&id)),
                     Ok(done) => {
@@ -567,13 +569,13 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
     );
     let origins = prop::collection::vec(origin, 0..3);
     let numbers = (any::<u64>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>());
-    let commit_timestamps = (commit_ts(), commit_ts(), commit_ts(), prop::option::of(timestamp()));
+    let commit_timestamps = (commit_ts(), commit_ts(), commit_ts(), prop::option::of(any::<u64>()));
     (numbers, any_span(), any::<bool>(), commit_timestamps, origins, deps()).prop_map(
         |(
             numbers,
             span,
             log_only,
-            (last_commit_ts, floor, gc_commit_ts, freeze),
+            (last_commit_ts, floor, gc_commit_ts, attempt),
             origins,
             gc_deps,
         )| {
@@ -583,7 +585,7 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
                 epoch: Epoch(epoch),
                 last_commit_ts,
                 floor,
-                freeze,
+                merging: attempt.map(|id| latitude_range::Merging::Ended(RangeId(id))),
                 origins,
                 gc_commit_ts,
                 gc_deps,

@@ -351,6 +351,7 @@ impl Script {
                     let id = format!("{}/{sequence}", show_client(client));
                     writeln!(out, "{key} id {id} born {}", show_time(birth))?;
                 }
+                RowKind::Change(_) => unreachable!("no script keeps changes"),
                 RowKind::Value => {
                     let row = ValueRow::decode(&row)?;
                     let what = if row.exists() { "value" } else { "deleted" };
@@ -670,6 +671,7 @@ fn show_reply(reply: &Reply) -> String {
         Ok(WriteResult::Edited { existed, .. }) => format!("edited: found {existed:?}"),
         Ok(WriteResult::Failed { condition }) => format!("failed at condition {condition}"),
         Ok(WriteResult::Overflow { write }) => format!("overflow at write {write}"),
+        Ok(WriteResult::NotInteger { write }) => format!("no integer at write {write}"),
         Ok(WriteResult::Vote(vote)) => format!("{vote:?}"),
         Err(refusal) => format!("refused: {refusal:?}"),
     };

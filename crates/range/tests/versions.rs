@@ -9,6 +9,7 @@ mod expiry;
 mod layout;
 mod lives;
 mod locks;
+mod purges;
 mod steps;
 mod touches;
 mod transactions;

@@ -1,10 +1,11 @@
 //! The directory of the recovered cluster, as edits to the rows of the meta range.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use latitude_directory::{
-    Counter, Directory, KeyspaceRecord, KeyspaceState, LEVEL_MIN, NodeRecord, key,
+    Counter, Directory, KeyspaceRecord, KeyspaceState, LEVEL_MIN, NodeRecord, RELEASE_0_7_LEVEL,
+    key,
 };
 use latitude_range::{RangeMeta, ValueType};
 use latitude_types::{Epoch, Key, KeySpan, KeyspaceId, Level, RangeId};
@@ -17,23 +18,35 @@ use crate::survey::Survey;
 const VALUE_LEN_MAX: u32 = 1 << 20;
 
 /// The rows of the meta range while they are edited.
-pub(crate) struct Rows(BTreeMap<Vec<u8>, Vec<u8>>);
+pub(crate) struct Rows {
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The bounds that no automatic merge removes.
+    kept_bounds: BTreeSet<(KeyspaceId, Vec<u8>)>,
+}
 
 impl Rows {
     /// The rows of a directory, without the records of ranges.
     pub(crate) fn of(directory: &Directory) -> Self {
         let mut rows: BTreeMap<_, _> = directory.rows().into_iter().collect();
-        directory.ranges().for_each(|range| drop(rows.remove(key::range(range.id).as_bytes())));
-        Self(rows)
+        let ranges = || directory.ranges().map(|range| &**range);
+        for range in ranges().chain(directory.merged_ranges()) {
+            rows.remove(key::range(range.id).as_bytes());
+        }
+        let has_merges = directory.enabled_level() >= RELEASE_0_7_LEVEL;
+        let kept = ranges().filter(|range| {
+            has_merges && !range.span.start().is_empty() && directory.keeps_start(range)
+        });
+        let kept_bounds = kept.map(|range| (range.keyspace, range.span.start().to_vec())).collect();
+        Self { rows, kept_bounds }
     }
 
     fn put(&mut self, key: Key, value: impl Into<Vec<u8>>) {
-        self.0.insert(key.as_bytes().to_vec(), value.into());
+        self.rows.insert(key.as_bytes().to_vec(), value.into());
     }
 
     /// The next id that a counter would assign.
     pub(crate) fn next(&self, counter: Counter) -> u64 {
-        let row = self.0.get(key::next(counter).as_bytes());
+        let row = self.rows.get(key::next(counter).as_bytes());
         row.and_then(|row| std::str::from_utf8(row).ok()?.parse().ok()).unwrap_or(0)
     }
 
@@ -51,7 +64,10 @@ impl Rows {
     }
 
     pub(crate) fn put_range(&mut self, range: &Recovered) {
-        self.put(key::range(range.record.id), range.record.encode());
+        let record = &range.record;
+        let is_kept = self.kept_bounds.contains(&(record.keyspace, record.span.start().to_vec()));
+        let row = if is_kept { record.with_kept_start().encode() } else { record.encode() };
+        self.put(key::range(record.id), row);
         if range.record.epoch > Epoch(1) {
             self.put(key::splits(), "true");
         }
@@ -66,6 +82,7 @@ impl Rows {
         let settings = [
             (key::default_ttl(record.id), options.default_ttl.map(ms)),
             (key::keep_deletes(record.id), options.keep_deletes.map(ms)),
+            (key::keep_changes(record.id), options.keep_changes.map(ms)),
             (key::uncompressed(record.id), options.uncompressed.then(|| b"true".to_vec())),
             (key::group_separator(record.id), separator),
             (
@@ -91,12 +108,12 @@ impl Rows {
     ) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let mut edits = Vec::new();
         for (key, old) in before {
-            match self.0.remove(key) {
+            match self.rows.remove(key) {
                 Some(new) if new == *old => {}
                 new => edits.push((key.clone(), new)),
             }
         }
-        edits.extend(self.0.into_iter().map(|(key, value)| (key, Some(value))));
+        edits.extend(self.rows.into_iter().map(|(key, value)| (key, Some(value))));
         edits
     }
 }

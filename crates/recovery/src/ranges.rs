@@ -81,7 +81,7 @@ impl<'a> Survivors<'a> {
         !voters.is_empty() && voters.iter().all(is_majority)
     }
 
-    /// Whether the range needs no restart: it has a quorum, and no split or move is in progress.
+    /// Whether the range needs no restart: it has a quorum, and no split, merge or move is in progress.
     fn is_undisturbed(&self, record: &RangeRecord, is_alive: impl Fn(NodeId) -> bool) -> bool {
         let members = Members {
             voters: vec![record.voters.iter().copied().collect()],
@@ -95,6 +95,8 @@ impl<'a> Survivors<'a> {
         };
         record.next().is_none()
             && record.leaving().is_empty()
+            && record.merging().is_none()
+            && self.latest().replayed.freeze().is_none()
             && self.latest().members == members
             && self.has_quorum()
             && members.iter().filter(|member| is_alive(member.node)).all(is_settled)
@@ -174,12 +176,19 @@ impl<'a> Stores<'a> {
         recorded: impl Fn(RangeId) -> Option<&'r RangeRecord>,
     ) -> (Vec<Recovered>, Vec<KeySpan>) {
         let mut ranges: Vec<_> = self.of_keyspace(keyspace).collect();
+        // A range that begins inside one with a higher epoch has merged into it.
+        let all: Vec<_> = ranges.iter().map(|range| &range.latest().replayed).collect();
+        ranges.retain(|range| {
+            let own = &range.latest().replayed;
+            !all.iter()
+                .any(|other| other.epoch > own.epoch && other.span.contains(own.span.start()))
+        });
         ranges.sort_by_key(|range| range.latest().base.span.start());
         let starts = ranges.iter().skip(1).map(|range| Some(range.latest().base.span.start()));
         let (mut recovered, mut uncovered) = (Vec::new(), Vec::new());
         let mut covered_to = Some(Vec::new());
         for (range, next) in ranges.iter().zip(starts.chain([None])) {
-            // A range that begins inside another one was split off from it, and so has the newer rows.
+            // Any other range that begins inside another one was split off from it, and so has the newer rows.
             let whole = &range.latest().replayed.span;
             let span = KeySpan::new(whole.start(), next).and_then(|own| own.intersection(whole));
             let Some(span) = span else { continue };
@@ -295,6 +304,10 @@ impl<'a> Stores<'a> {
             let admissions = self.surveys.iter().map(|survey| survey.admitted);
             meta.last_commit_ts = admissions.fold(meta.last_commit_ts, Ord::max);
         }
+        // No merged range survives for these keys, so their merge is void.
+        meta.merging = None;
+        // Entries may be lost, so its next leader begins a new source of kept changes.
+        meta.rules.keeps_changes = false;
         // A survivor that was leaving may stay after all, and must then accept local writes.
         meta.origins.retain(|origin| origin.state < OriginState::Sealed);
         for origin in meta.origins.iter_mut().filter(|origin| self.is_alive(origin.node)) {

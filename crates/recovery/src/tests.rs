@@ -296,6 +296,39 @@ fn a_split_in_the_rest_of_a_log_makes_a_child_with_a_living_voter() {
     assert_eq!(with_quorum.0.preview.losses, []);
 }
 
+/// The frozen halves of a merge at `m` on one node. They are r2 and r3, and would become r9.
+fn frozen_halves(node: u32) -> [Replica; 2] {
+    let (into, left, right) = (RangeId(9), DATA, RangeId(3));
+    let freeze = latitude_range::Freeze {
+        into,
+        left,
+        right,
+        epoch: Epoch(2),
+        members_at: 0,
+        directory_version: 1,
+    };
+    [meta(2, span("", "m"), 11), meta(3, span("m", ""), 11)].map(|half| {
+        replica(node, RangeMeta { merging: Some(latitude_range::Merging::Frozen(freeze)), ..half })
+    })
+}
+
+#[test]
+fn a_merged_range_wins_over_its_frozen_halves() {
+    let merged = replica(2, RangeMeta { epoch: Epoch(3), ..meta(9, KeySpan::all(), 30) });
+    let planned = planned(vec![survey(1, frozen_halves(1)), survey(2, [merged])], &losing(&[3]));
+    assert_eq!(restarts(&planned), [(KeySpan::all(), 2, Source::Log(RangeId(9)))]);
+}
+
+#[test]
+fn frozen_halves_without_their_merged_range_restart_unfrozen_even_with_a_quorum() {
+    let planned =
+        planned(vec![survey(1, frozen_halves(1)), survey(2, frozen_halves(2))], &losing(&[3]));
+    assert_eq!(restarts(&planned).len(), 2);
+    assert_eq!(planned.0.preview.losses, []);
+    let mut restarted = planned.0.stores.iter().flat_map(|store| &store.restarts);
+    assert!(restarted.all(|restart| restart.meta.merging.is_none()));
+}
+
 #[test]
 fn an_old_parent_is_cut_at_a_living_child_and_keeps_the_keys_of_lost_ones() {
     let surveys =

@@ -12,7 +12,7 @@ pub const COMMANDS_MAX: usize = 1024;
 /// The messages `CommandFrame` and `BatchRequest`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Commands {
-    /// The commands. Decoding stops after [`COMMANDS_MAX`] + 1 of them, and the receiver then rejects the
+    /// The commands. Decoding stops after 1,025 of them, and the receiver then rejects the
     /// whole message.
     pub commands: Vec<Command>,
     /// Asks the node to report the progress of a stream. A batch ignores it.

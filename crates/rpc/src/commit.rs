@@ -9,7 +9,7 @@ use crate::names::{Edit, NAMES_MAX};
 use crate::operation::written_key;
 use crate::pb::v1::{CommitCondition, CommitWrite, condition, transact_write};
 
-/// The message `Commit`. Decoding stops after at most [`ITEMS_MAX`](crate::ITEMS_MAX) + 1 conditions and writes, and the
+/// The message `Commit`. Decoding stops after at most 1,025 conditions and writes, and the
 /// receiver then rejects the command.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Commit {
@@ -45,7 +45,7 @@ impl Commit {
         })
     }
 
-    /// The number of changes in all its edits. Decoding stops after the write that exceeds [`NAMES_MAX`].
+    /// The number of changes in all its edits. Decoding stops after the write that exceeds 1,024.
     pub fn edit_changes(&self) -> usize {
         self.edits().map(Edit::changes).sum()
     }

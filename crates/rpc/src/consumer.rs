@@ -32,6 +32,32 @@ pub struct State {
     /// The events after the position that are handled already.
     #[prost(bytes = "bytes", tag = "7")]
     pub handled: Bytes,
+    /// Whether it gets every change, also from a runner that does not ask for that.
+    #[prost(bool, tag = "8")]
+    pub every_change: bool,
+    /// With `every_change`: the place of each handled event in its log entry.
+    #[prost(uint32, repeated, tag = "9")]
+    pub handled_indexes: Vec<u32>,
+}
+
+/// The value of a key `NAME/dead/HASH`: an event that the handler has rejected.
+#[derive(Clone, PartialEq, Message)]
+pub struct Letter {
+    /// The event's key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The time of its change.
+    #[prost(fixed64, tag = "2")]
+    pub changed: u64,
+    /// The version of its value.
+    #[prost(message, tag = "3")]
+    pub version: Option<crate::pb::v1::Version>,
+    /// The handler's reason.
+    #[prost(string, tag = "4")]
+    pub status: String,
+    /// Whether it deletes the key.
+    #[prost(bool, tag = "5")]
+    pub is_deletion: bool,
 }
 
 /// Whether a consumer may have this name.

@@ -21,7 +21,7 @@ macro_rules! list_of_bytes {
         #[doc = concat!("The message `", stringify!($name), "`.")]
         #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
         pub struct $name {
-            /// Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
+            /// Decoding stops after 129 of them, and the receiver then rejects the command.
             pub $field: Vec<Bytes>,
         }
 
@@ -39,7 +39,7 @@ list_of_bytes!(Join, tokens);
 pub struct Query {
     /// The keys to read.
     pub scan: Option<Scan>,
-    /// The comparisons. Decoding stops after [`KEYS_MAX`] + 1 of them, and the receiver then rejects the command.
+    /// The comparisons. Decoding stops after 129 of them, and the receiver then rejects the command.
     pub filter: Vec<String>,
     /// The fields to aggregate.
     pub reduce: Option<Reduction>,
@@ -51,7 +51,7 @@ bounded_message!(Query as query {
     3: optional message reduce,
 });
 
-/// The message `Transact`. Decoding stops after at most [`ITEMS_MAX`] + 1 conditions and writes, and the receiver then
+/// The message `Transact`. Decoding stops after at most 1,025 conditions and writes, and the receiver then
 /// rejects the command.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Transact {
@@ -70,7 +70,7 @@ impl Transact {
         })
     }
 
-    /// The number of changes in all its edits. Decoding stops after the write that exceeds [`NAMES_MAX`].
+    /// The number of changes in all its edits. Decoding stops after the write that exceeds 1,024.
     pub fn edit_changes(&self) -> usize {
         self.edits().map(Edit::changes).sum()
     }

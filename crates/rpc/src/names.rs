@@ -8,7 +8,7 @@ use crate::pb::v1::Field;
 /// The maximum number of elements or fields in an [`Edit`], in all edits of a transaction, or in a [`GetPart`].
 pub const NAMES_MAX: usize = 1024;
 
-/// The message `Edit`. Decoding stops after [`NAMES_MAX`] + 1 changes, and the receiver then rejects the command.
+/// The message `Edit`. Decoding stops after 1,025 changes, and the receiver then rejects the command.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Edit {
     /// The key of a set or a map.
@@ -32,6 +32,8 @@ pub struct Edit {
 }
 
 impl Edit {
+    /// The most bytes of names and values in an edit with several changes.
+    pub const BYTES_MAX: usize = 1 << 20;
     /// The most parts in `load`.
     pub const LOAD_PARTS_MAX: usize = 1 << 16;
     /// The most bytes of names and values in a `load` with several parts.
@@ -60,7 +62,7 @@ bounded_message!(Edit as edit {
 pub struct GetPart {
     /// The key of a set or a map.
     pub key: Bytes,
-    /// Decoding stops after [`NAMES_MAX`] + 1 of them, and the receiver then rejects the command.
+    /// Decoding stops after 1,025 of them, and the receiver then rejects the command.
     pub names: Vec<Bytes>,
 }
 

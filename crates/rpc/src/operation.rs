@@ -10,7 +10,7 @@ use prost::Message;
 use crate::ITEMS_MAX;
 use crate::pb::v1::command::Operation;
 use crate::pb::v1::compare_and_set::Expected;
-use crate::pb::v1::transact_write;
+use crate::pb::v1::{CompareAndSet, Put, transact_write};
 
 /// The properties of a wire operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,17 +40,23 @@ impl Operation {
     pub fn traits(&self) -> WireTraits {
         use OperationClass::{Get, Scan, Write};
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let put_len = |op: &Put| op.key.len() + op.value.len() + op.context.len();
+        let swap_len = |op: &CompareAndSet| {
+            let expected = match &op.expected {
+                Some(Expected::Value(value)) => value.len(),
+                Some(Expected::Absent(_) | Expected::Version(_)) | None => 0,
+            };
+            op.key.len() + expected + len(&op.new_value)
+        };
         let (name, class, data_len) = match self {
             Self::Get(op) => ("get", Get, op.key.len()),
             Self::Scan(op) => ("scan", Scan, op.start.len() + len(&op.end)),
-            Self::Put(op) => ("put", Write, op.key.len() + op.value.len() + op.context.len()),
+            Self::Put(op) => ("put", Write, put_len(op)),
+            Self::PutKeepingExpiry(op) => ("put_keeping_expiry", Write, put_len(op)),
             Self::Delete(op) => ("delete", Write, op.key.len() + op.context.len()),
-            Self::CompareAndSet(op) => {
-                let expected = match &op.expected {
-                    Some(Expected::Value(value)) => value.len(),
-                    Some(Expected::Absent(_) | Expected::Version(_)) | None => 0,
-                };
-                ("compare_and_set", Write, op.key.len() + expected + len(&op.new_value))
+            Self::CompareAndSet(op) => ("compare_and_set", Write, swap_len(op)),
+            Self::CompareAndSetKeepingExpiry(op) => {
+                ("compare_and_set_keeping_expiry", Write, swap_len(op))
             }
             Self::CounterAdd(op) => ("counter_add", Write, op.key.len()),
             Self::CounterReset(op) => ("counter_reset", Write, op.key.len()),
@@ -63,6 +69,9 @@ impl Operation {
             Self::GetMany(op) => ("get_many", Scan, op.keys.iter().map(Bytes::len).sum()),
             Self::Transact(op) => ("transact", Write, op.encoded_len()),
             Self::Commit(op) => ("commit", Write, op.encoded_len()),
+            Self::DeletePrefix(op) => {
+                ("delete_prefix", if op.page.is_empty() { Scan } else { Write }, op.encoded_len())
+            }
             Self::Lock(op) => ("lock", Write, op.key.len() + op.value.len()),
             Self::RenewLock(op) => ("renew_lock", Write, op.key.len()),
             Self::Unlock(op) => ("unlock", Write, op.key.len()),
@@ -76,13 +85,25 @@ impl Operation {
         WireTraits { name, class, data_len }
     }
 
+    /// Turns a put or a compare-and-set into its form that keeps the key's expiry. Returns any other operation unchanged.
+    #[must_use]
+    pub fn keeping_expiry(self) -> Self {
+        match self {
+            Self::Put(put) => Self::PutKeepingExpiry(put),
+            Self::CompareAndSet(swap) if swap.new_value.is_some() => {
+                Self::CompareAndSetKeepingExpiry(swap)
+            }
+            other => other,
+        }
+    }
+
     /// The first key that the operation names, or the start of its span.
     pub fn first_key(&self) -> Option<&Bytes> {
         Some(match self {
             Self::Get(op) => &op.key,
-            Self::Put(op) => &op.key,
+            Self::Put(op) | Self::PutKeepingExpiry(op) => &op.key,
             Self::Delete(op) => &op.key,
-            Self::CompareAndSet(op) => &op.key,
+            Self::CompareAndSet(op) | Self::CompareAndSetKeepingExpiry(op) => &op.key,
             Self::CounterAdd(op) => &op.key,
             Self::CounterReset(op) => &op.key,
             Self::SetAdd(op) => &op.key,
@@ -99,6 +120,7 @@ impl Operation {
             Self::Edit(op) => &op.key,
             Self::GetPart(op) => &op.key,
             Self::Scan(op) => &op.start,
+            Self::DeletePrefix(op) => &op.prefix,
             Self::Query(op) => &op.scan.as_ref()?.start,
             Self::GetMany(op) => op.keys.first()?,
             Self::Transact(op) => match op.conditions.first() {
@@ -110,7 +132,7 @@ impl Operation {
         })
     }
 
-    /// The number of keys that the operation names, from 1 to [`ITEMS_MAX`]. A scan or a span counts as one.
+    /// The number of keys that the operation names, from 1 to 1,024. A scan or a span counts as one.
     pub fn key_count(&self) -> usize {
         let count = match self {
             Self::GetMany(op) => op.keys.len(),
@@ -129,7 +151,7 @@ impl Operation {
 pub(crate) fn written_key(write: &transact_write::Operation) -> &Bytes {
     use transact_write::Operation as Write;
     match write {
-        Write::Put(op) => &op.key,
+        Write::Put(op) | Write::PutKeepingExpiry(op) => &op.key,
         Write::Delete(op) => &op.key,
         Write::CounterAdd(op) => &op.key,
         Write::CounterReset(op) => &op.key,
@@ -183,14 +205,15 @@ mod tests {
                 ("get_many", scan),
                 ("join", get),
                 ("query", scan),
-                ("get_part", get)
+                ("get_part", get),
+                ("delete_prefix", scan)
             ]
         );
     }
 
     #[test]
     fn the_data_length_counts_the_key_and_both_values_of_a_comparison() {
-        let compare = Operation::CompareAndSet(v1::CompareAndSet {
+        let compare = Operation::CompareAndSet(CompareAndSet {
             key: "k".into(),
             expected: Some(Expected::Value("old".into())),
             new_value: Some("newer".into()),

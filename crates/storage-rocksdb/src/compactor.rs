@@ -7,6 +7,7 @@
 //! RocksDB compacts only after writes, and takes a range's tombstone for an ordinary value. A delete does not
 //! read its row either, so the freed bytes are measured afterwards, before a flush hides the old row.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -216,6 +217,13 @@ impl Compactor {
         let mut state = self.state.lock();
         change(&mut state.freed);
         (state.needs_round, state.is_saved) = (true, false);
+    }
+
+    /// Forgets the keys of deleted rows, except in the spans that still have such rows.
+    pub(crate) fn forget_all_but(&self, spared: &[Span]) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.freed.retain(|key| spared.iter().any(|span| span.contains(key)));
+        state.freed.save(self.store.directory.path())
     }
 
     pub(crate) fn save(&self) {

@@ -17,10 +17,10 @@ pub const FORMAT: u32 = 3;
 
 pub(crate) const IDENTITY: &str = "LATITUDE";
 /// The temporary name of the identity file. A crash may leave it behind.
-const IDENTITY_NEW: &str = "LATITUDE.new";
+pub(crate) const IDENTITY_NEW: &str = "LATITUDE.new";
 const FIRST_LINE: &str = "Latitude store";
 /// A directory that file systems create on an empty volume.
-const LOST_AND_FOUND: &str = "lost+found";
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) const DATABASE: &str = "db";
 pub(crate) const JOURNAL: &str = "journal";
 

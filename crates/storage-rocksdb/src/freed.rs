@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut};
 
 /// The maximum number of keys in the map.
 const KEYS_MAX: usize = 4096;
-const NAME: &str = "FREED";
+pub(crate) const NAME: &str = "FREED";
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Freed(BTreeMap<Vec<u8>, u64>);
@@ -44,6 +44,10 @@ impl Freed {
     /// Forgets the bytes from `first` to `last`, both included.
     pub(crate) fn clear(&mut self, first: &[u8], last: &[u8]) {
         self.0.retain(|key, _| !(first..=last).contains(&&key[..]));
+    }
+
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&[u8]) -> bool) {
+        self.0.retain(|key, _| keeps(key));
     }
 
     /// Reads the map of a store. A missing or damaged file counts as empty.

@@ -92,6 +92,8 @@ pub(crate) struct Prepared {
 struct Tail {
     /// The end of the last committed record.
     end: Position,
+    /// No further record enters the segments below this number, and their files are not reused.
+    erased_below: u64,
     pending: Option<Record>,
     unwritten: Vec<Record>,
     /// Records that rows point to: all unwritten ones, and the most recently written ones.
@@ -187,10 +189,29 @@ impl Journal {
 
     /// The location of the record that follows `end`.
     fn location_after(&self, end: Position) -> Location {
-        match end.location.offset < self.segment_bytes {
+        let is_open = end.location.segment >= self.erased_below();
+        match is_open && end.location.offset < self.segment_bytes {
             true => end.location,
             false => Location { segment: end.location.segment + 1, offset: 0 },
         }
+    }
+
+    /// Makes the next record begin a new file, and has the collector delete all earlier files. Returns the path of the new
+    /// one, which sorts after theirs.
+    pub(crate) fn erase(&self) -> PathBuf {
+        // A spare has the records of an earlier segment, so none may become a file from here on.
+        let mut writer = self.writer.lock();
+        writer.spares.drain(..).for_each(|path| drop(fs::remove_file(path)));
+        let mut tail = self.tail.lock();
+        let Location { segment, offset } = tail.end.location;
+        // A replay skips at most one number, so an empty segment stays in use.
+        tail.erased_below = segment + u64::from(offset > 0);
+        Segment::new(&self.path, tail.erased_below).path
+    }
+
+    /// The segments below this number must be deleted as soon as possible.
+    pub(crate) fn erased_below(&self) -> u64 {
+        self.tail.lock().erased_below
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -286,9 +307,14 @@ impl Journal {
         Arc::make_mut(&mut self.segments.lock()).remove(&number)
     }
 
-    /// Offers the file of a retired segment for reuse.
+    /// Offers the file of a retired segment for reuse, or deletes it if it is [erased](Self::erase).
     pub(crate) fn reuse(&self, segment: Segment) {
-        self.writer.lock().spares.push(segment.path);
+        let mut writer = self.writer.lock();
+        if segment.path >= Segment::new(&self.path, self.erased_below()).path {
+            return writer.spares.push(segment.path);
+        }
+        drop(writer);
+        drop(fs::remove_file(segment.path));
     }
 
     /// Deletes all but `count` of the files that are kept for reuse.

@@ -78,7 +78,7 @@ fn wait_for_snapshots(store: &Store, sequence: u64, mut pauses: u64) -> bool {
     true
 }
 
-fn has_snapshot_before(db: &DB, sequence: u64) -> bool {
+pub(crate) fn has_snapshot_before(db: &DB, sequence: u64) -> bool {
     let count = db.property_int_value(properties::NUM_SNAPSHOTS).ok().flatten();
     let oldest = db.property_int_value("rocksdb.oldest-snapshot-sequence").ok().flatten();
     count != Some(0) && oldest.is_none_or(|oldest| oldest < sequence)

@@ -146,24 +146,15 @@ impl Removal {
     /// RocksDB deletes a table or manifest only after it has ceased to be live. So a missing one is proof only if it is
     /// still live afterwards.
     fn find_missing_live_file(&self, store: &Store) -> Result<()> {
-        for path in self.live_files(store)? {
+        for path in live_files(store)? {
             let exists =
                 path.try_exists().map_err(|error| io_error(&path, "cannot be checked", &error))?;
-            if !exists && self.live_files(store)?.contains(&path) {
+            if !exists && live_files(store)?.contains(&path) {
                 self.evidence.get_or_init(|| format!("{} is missing", path.display()));
                 break;
             }
         }
         Ok(())
-    }
-
-    fn live_files(&self, store: &Store) -> Result<Vec<PathBuf>> {
-        let manifest = fs::read_to_string(&self.current)
-            .map_err(|error| io_error(&self.current, "cannot be read", &error))?;
-        let tables = store.db.live_files().map_err(|error| convert(&error))?;
-        let names = tables.iter().map(|table| table.name.trim_start_matches('/'));
-        let database = store.directory.database();
-        Ok(names.chain([manifest.trim_end()]).map(|name| database.join(name)).collect())
     }
 
     /// Looks for the parts, and for this many of the newest segments.
@@ -189,6 +180,21 @@ impl Removal {
         }
         result
     }
+}
+
+/// The tables and the manifest that RocksDB uses now.
+pub(crate) fn live_files(store: &Store) -> Result<Vec<PathBuf>> {
+    let (manifest, database) = (current_manifest(store)?, store.directory.database());
+    let tables = store.db.live_files().map_err(|error| convert(&error))?;
+    let tables = tables.iter().map(|table| database.join(table.name.trim_start_matches('/')));
+    Ok(tables.chain([manifest]).collect())
+}
+
+pub(crate) fn current_manifest(store: &Store) -> Result<PathBuf> {
+    let current = store.directory.database().join("CURRENT");
+    let name = fs::read_to_string(&current)
+        .map_err(|error| io_error(&current, "cannot be read", &error))?;
+    Ok(current.with_file_name(name.trim_end()))
 }
 
 /// How the file at `path` differs from the one that was opened there, if it does.

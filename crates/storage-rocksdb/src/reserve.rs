@@ -9,6 +9,9 @@
 //!
 //! RocksDB creates its files itself, so their inodes must be free for a moment. The program that has used up the others
 //! may take these too. So they are freed as late as possible, and only if it does not take a first few at once.
+//!
+//! XFS can exceed its limit of inodes. It then reports none as free, although those of deleted files can be used again. So
+//! a report of none is checked by creating a file.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -46,6 +49,8 @@ pub(crate) struct Reserve {
     store: File,
     /// The number of files in a complete reserve.
     size: u64,
+    /// Returns the free inodes that the file system of a directory reports.
+    pub(crate) report: fn(&File) -> u64,
     /// See [`Self::is_needed`].
     is_needed: AtomicBool,
     state: Mutex<State>,
@@ -55,6 +60,8 @@ pub(crate) struct Reserve {
 struct State {
     /// The number of files. Their names are the numbers below it.
     held: u64,
+    /// The number of files that were deleted and not replaced, since a file could last not be created.
+    freed: u64,
     loans: u32,
     paused_rounds: u32,
 }
@@ -76,6 +83,7 @@ impl Reserve {
             path: store.join(NAME),
             store: handle,
             size,
+            report: reported_inodes,
             is_needed: AtomicBool::new(false),
             state: Mutex::default(),
         };
@@ -103,7 +111,7 @@ impl Reserve {
     pub(crate) fn lend_probing(&self, wait: impl FnOnce()) -> Option<Loan<'_>> {
         let mut state = self.state.lock();
         self.release(&mut state, LOAN_FILES, self.size / KEPT_DIVISOR, wait);
-        (self.free() >= FLUSH_FILES).then(|| {
+        (self.free(&mut state) >= FLUSH_FILES).then(|| {
             state.loans += 1;
             Loan(self)
         })
@@ -127,41 +135,49 @@ impl Reserve {
     fn adjust(&self, is_busy: impl FnOnce() -> bool) {
         let mut state = self.state.lock();
         state.paused_rounds = state.paused_rounds.saturating_sub(1);
-        let has_plenty = || self.free() >= 2 * LOAN_FILES;
+        let has_plenty = || (self.report)(&self.store) >= 2 * LOAN_FILES;
         if state.held == self.size && has_plenty() {
             return self.is_needed.store(false, Ordering::Relaxed);
         }
         // Under the lock, so that no loan can start a job and end in between.
         let wanted = if state.loans > 0 || is_busy() { LOAN_FILES } else { 0 };
         self.release(&mut state, wanted, self.size / KEPT_DIVISOR, wait_for_other_programs);
-        while state.held < self.size && self.free() > wanted && self.create(state.held).is_ok() {
+        while state.held < self.size
+            && self.free(&mut state) > wanted
+            && self.create(state.held).is_ok()
+        {
             state.held += 1;
+            state.freed = state.freed.saturating_sub(1);
         }
         self.is_needed.store(!has_plenty(), Ordering::Relaxed);
     }
 
     /// Deletes files until `wanted` inodes are free, or only `kept` files are left.
     fn release(&self, state: &mut State, wanted: u64, kept: u64, wait: impl FnOnce()) {
-        let before = self.free();
+        let before = self.free(state);
         if before >= wanted || state.held <= kept || state.paused_rounds > 0 {
             return;
         }
         // A program that takes each inode at once would have left none.
         if before == 0 && self.delete(state, PROBE_FILES, kept) > 0 {
             wait();
-            if self.free() == 0 {
+            if self.free(state) == 0 {
                 state.paused_rounds = PAUSED_ROUNDS;
                 return;
             }
         }
-        self.delete(state, wanted.saturating_sub(self.free()), kept);
+        let missing = wanted.saturating_sub(self.free(state));
+        self.delete(state, missing, kept);
     }
 
     /// Deletes up to `count` files, and leaves `kept`. Returns how many still existed: an operator may have deleted some.
     fn delete(&self, state: &mut State, count: u64, kept: u64) -> usize {
         let numbers = state.held.saturating_sub(count).max(kept)..state.held;
         state.held = numbers.start;
-        numbers.rev().filter(|number| fs::remove_file(self.file(*number)).is_ok()).count()
+        let deleted =
+            numbers.rev().filter(|number| fs::remove_file(self.file(*number)).is_ok()).count();
+        state.freed += deleted as u64;
+        deleted
     }
 
     fn create(&self, number: u64) -> io::Result<()> {
@@ -173,15 +189,27 @@ impl Reserve {
         File::options().append(true).create(true).mode(0o600).open(self.file(number)).map(drop)
     }
 
-    /// The free inodes of the disk; the maximum if they are unknown.
-    fn free(&self) -> u64 {
-        let stat = rustix::fs::fstatvfs(&self.store).ok();
-        stat.and_then(|stat| free_inodes(stat.f_files, stat.f_favail)).unwrap_or(u64::MAX)
+    /// The free inodes of the disk. If it reports none but has some, these are taken to be the ones that the reserve has freed.
+    fn free(&self, state: &mut State) -> u64 {
+        let reported = (self.report)(&self.store);
+        if reported > 0 || state.freed == 0 {
+            return reported;
+        }
+        if self.create(state.held).and_then(|()| fs::remove_file(self.file(state.held))).is_err() {
+            state.freed = 0;
+        }
+        state.freed
     }
 
     fn file(&self, number: u64) -> PathBuf {
         self.path.join(number.to_string())
     }
+}
+
+/// The maximum if the number is unknown.
+fn reported_inodes(directory: &File) -> u64 {
+    let stat = rustix::fs::fstatvfs(directory).ok();
+    stat.and_then(|stat| free_inodes(stat.f_files, stat.f_favail)).unwrap_or(u64::MAX)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]

@@ -6,6 +6,7 @@
 mod progress;
 mod reader;
 
+use std::io;
 use std::time::Duration;
 
 use latitude_storage::key::Span;
@@ -13,6 +14,7 @@ use latitude_storage::scrub::{Report, Step};
 use latitude_storage::{Column, Result};
 use rocksdb::{ErrorKind, LiveFile};
 
+pub(crate) use self::progress::NAME;
 use self::progress::Progress;
 pub(crate) use self::reader::has_direct_reads;
 use self::reader::{End, Reader, SLICE_BYTES};
@@ -54,6 +56,17 @@ impl Scrub {
             delay: progress.delay(step.now, step.interval),
             damaged: progress.damaged.clone(),
         }
+    }
+
+    /// Returns to the start of the column, because the position may be a deleted key. The reader has old tables open.
+    pub(crate) fn forget_position(&mut self, store: &Store) -> io::Result<()> {
+        let path = store.directory.path();
+        self.reader = None;
+        // A damaged file is replaced too.
+        let mut progress =
+            self.progress.take().or_else(|| Progress::load(path)).unwrap_or_default();
+        progress.key.clear();
+        self.progress.insert(progress).save(path)
     }
 
     /// Returns the bytes that it has read.

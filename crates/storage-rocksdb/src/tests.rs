@@ -4,6 +4,7 @@ mod buffer;
 mod collection;
 mod completeness;
 mod crash;
+mod erase;
 mod excision;
 mod files;
 #[cfg(target_os = "linux")]

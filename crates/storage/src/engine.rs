@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::key::Span;
 use crate::scrub::{Report, Step};
-use crate::{Backlog, Batch, Column, Error, Result};
+use crate::{Backlog, Batch, Column, Error, Kind, Result};
 
 /// The keys and values of a scan, in the requested order. The iterator ends after an error.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send + 'a>;
@@ -52,6 +52,11 @@ pub trait View: Send + Sync {
     /// The value of a key, if it has one.
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>>;
 
+    /// Like [`View::get`], but may return a clone of `likely` instead of a copy of the same bytes.
+    fn get_likely(&self, column: Column, key: &[u8], _likely: &Bytes) -> Result<Option<Bytes>> {
+        self.get(column, key)
+    }
+
     /// The rows of a span. Drop it as soon as possible: an engine keeps files alive for it.
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_>;
 }
@@ -63,7 +68,7 @@ pub trait Engine: View + 'static {
     /// Writes a batch atomically, without syncing. The batch is visible at once, and durable once a `sync`
     /// that started afterwards has returned.
     ///
-    /// An error of kind [`Full`](crate::Kind::Full) means that nothing was written, and that a later write
+    /// An error of kind [`Full`](Kind::Full) means that nothing was written, and that a later write
     /// may succeed. Any other error is fatal, like an error of `sync`.
     fn write(&self, batch: Batch) -> Result<()>;
 
@@ -71,7 +76,7 @@ pub trait Engine: View + 'static {
     ///
     /// An error of any kind is fatal: the node must stop. The state of the writes since the last successful
     /// sync is unknown, and a second sync would succeed without writing anything, because the kernel has
-    /// dropped the dirty pages. Every later `write` and `sync` fails with kind [`Fatal`](crate::Kind::Fatal).
+    /// dropped the dirty pages. Every later `write` and `sync` fails with kind [`Fatal`](Kind::Fatal).
     fn sync(&self) -> Result<()>;
 
     /// The current state, unaffected by later writes. Keep it only briefly, because it pins old versions of
@@ -134,6 +139,14 @@ pub trait Engine: View + 'static {
     /// Tries to delete the tables inside a span of the base without reading them, so that their damage cannot fail a
     /// compaction. Waits for the disk. The span's content is undefined until it is [replaced](Engine::replace).
     fn delete_tables(&self, _span: &Span) {}
+
+    /// Starts to rewrite the store, until no file has a row that was deleted or replaced before this call. The rows of the
+    /// base in the `spared` spans are exempt. It waits for all snapshots that were taken before the call returns.
+    ///
+    /// The call waits for the disk. After an error or a crash, a new call begins again.
+    fn erase(&self, _spared: Vec<Span>, done: Done) {
+        done(Err(Error::new(Kind::Io, "this engine cannot erase rows")));
+    }
 
     /// The damage that was found when the store was opened; `None` if it was intact.
     ///
@@ -223,7 +236,7 @@ pub trait Engine: View + 'static {
 /// The source of a read of the base.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tier {
-    /// Only memory. A read that needs the disk fails with [`Kind::Miss`](crate::Kind::Miss).
+    /// Only memory. A read that needs the disk fails with [`Kind::Miss`].
     Cache,
     /// Memory or the disk, whose blocks are then cached. This is the default. A `get` that misses the cache
     /// waits as in [`Engine::block`].

@@ -14,10 +14,13 @@
 //!          0 u32, range u64, [3], client 16 B                         replies to log writes, by client
 //!          0 u32, range u64, [4], birth u64, client 16 B,             record of a transaction
 //!              sequence u64
+//!          0 u32, range u64, [5]                                      dropped tombstones of a merged range
+//!          0 u32, range u64, [6]                                      setting and sources of kept changes
 //!          keyspace u32, ‹key›, [1]                                   value
 //!          keyspace u32, ‹key›, [2], birth u64, client 16 B,          result of a local write, or the
 //!              sequence u64, [1 log | 2 local]                        mark of a spent id
 //!          keyspace u32, ‹key›, [3] [4] [5]                           reserved: version stamp, lock, index
+//!          keyspace u32, ‹key›, [6], time u64, index u32, range u64   kept change
 //! Overlay  no rows
 //! Stream   origin u32, origin timestamp u64                           delta
 //! Node     [1]                                                        identity of the node
@@ -38,6 +41,7 @@
 //!          [16], expiry u64, keyspace u32, key                        hint that a key may expire at that time
 //!          [17], range u64, epoch u32                                 keys from a snapshot that have no hints yet
 //!          [18], range u64                                            closed timestamp that a replica has reached
+//!          [23], range u64, time u64, index u32                       keyspace and key of a kept change
 //! ```
 //!
 //! Data keys contain no range id, so a split moves no rows. A range's own rows are in keyspace 0

@@ -188,6 +188,36 @@ impl MemoryDisk {
         Self { state: Arc::new(Mutex::new(copy)) }
     }
 
+    /// Describes each place on the disk that has these bytes in a key or a value.
+    pub fn search(&self, bytes: &[u8]) -> Vec<String> {
+        let (state, mut places) = (self.lock(), Vec::new());
+        let mut search = |place: &str, column: Column, key: &[u8], value: &[u8]| {
+            if [key, value].iter().any(|part| part.windows(bytes.len()).any(|it| it == bytes)) {
+                places.push(format!("{place}, {column} {}", key.escape_ascii()));
+            }
+        };
+        for column in Column::ALL {
+            for (key, value) in state.checkpoint.scan(column, Scan::all()).flatten() {
+                search("checkpoint", column, &key, &value);
+            }
+        }
+        let mut sets = Vec::from_iter(state.sets.values());
+        for change in &state.log {
+            match change {
+                Change::Written(batch) => batch.iter().for_each(|write| match write {
+                    Write::Put { column, key, value } => search("log", *column, key, value),
+                    Write::Delete { column, key } => search("log", *column, key, &[]),
+                    Write::DeleteRange { column, start, end } => search("log", *column, start, end),
+                }),
+                Change::Replaced(set) => sets.push(set),
+            }
+        }
+        for set in sets {
+            set.rows.iter().for_each(|(key, value)| search("set", set.column, key, value));
+        }
+        places
+    }
+
     /// Inverts the lowest bit of a byte of a stored value. Returns whether the key has a value with that many bytes.
     ///
     /// A read returns the changed value: the reader's own checksum must detect it.
@@ -310,14 +340,7 @@ impl Engine for MemoryEngine {
         state.synced = state.written();
         state.marker = state.synced;
         while state.batches > LOG_KEPT_MAX as u64 {
-            match state.log.pop_front().expect("the log holds the batches that were counted") {
-                Change::Written(batch) => {
-                    state.checkpoint.apply(&batch);
-                    state.checkpoint_len += 1;
-                    state.batches -= 1;
-                }
-                Change::Replaced(set) => state.checkpoint.replace(&set),
-            }
+            state.advance_checkpoint();
         }
         Ok(())
     }
@@ -362,6 +385,14 @@ impl Engine for MemoryEngine {
 
     /// Deleted rows use no space here.
     fn reclaim(&self, _: Column, _: Span) {}
+
+    fn erase(&self, _spared: Vec<Span>, done: Done) {
+        done(self.sync().and_then(|()| self.writable()).map(|mut state| {
+            while !state.log.is_empty() {
+                state.advance_checkpoint();
+            }
+        }));
+    }
 
     fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
@@ -472,6 +503,18 @@ impl View for Snapshot {
 }
 
 impl State {
+    /// Moves the oldest change of the log into the checkpoint. It must be synced.
+    fn advance_checkpoint(&mut self) {
+        match self.log.pop_front().expect("the log has a change") {
+            Change::Written(batch) => {
+                self.checkpoint.apply(&batch);
+                self.checkpoint_len += 1;
+                self.batches -= 1;
+            }
+            Change::Replaced(set) => self.checkpoint.replace(&set),
+        }
+    }
+
     /// The number of batches, counted from the first one ever.
     fn written(&self) -> u64 {
         self.checkpoint_len + self.batches

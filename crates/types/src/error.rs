@@ -257,7 +257,7 @@ impl fmt::Display for MissingQuorum {
 pub struct Error {
     /// The cause.
     pub reason: Reason,
-    /// Whether a write may have taken effect. Always [`Outcome::NotApplied`] for a read.
+    /// Whether a write may have taken effect. Always `NotApplied` for a read.
     pub outcome: Outcome,
     /// A human-readable description. Programs should match on the reason instead.
     pub message: String,

@@ -30,7 +30,7 @@ macro_rules! number {
 number! {
     /// The id of a node: one process with one store. Ids start at 1, and 0 means no node.
     ///
-    /// An id is permanently bound to its [`StoreId`], so a node with an empty disk gets a new one.
+    /// An id is permanently bound to its store, so a node with an empty disk gets a new one.
     NodeId(u32), "n"
 }
 number! {

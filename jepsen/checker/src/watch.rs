@@ -6,6 +6,7 @@
 //! | A key's version never goes back. | all but eventual |
 //! | No event comes twice, except after a reset. | strict, sequential |
 //! | An event skips no acknowledged log write, unless it is merged or follows a reset. | strict, sequential |
+//! | A watcher of every change gets no reset and no merged event. Each old value is that of the event before. | strict, sequential |
 //! | After a barrier, the watcher has every log write that was acknowledged before it, or a newer state. | all |
 //! | The watcher's state equals the base wherever the caller compares them. | all |
 
@@ -64,6 +65,9 @@ pub struct Watcher {
     pub span: Span,
     /// Whether it requested the initial content.
     pub initial: bool,
+    /// Whether it requested every change, in a keyspace that keeps them for the whole run.
+    #[serde(default)]
+    pub every_change: bool,
     /// When the watch was established. With `initial`: when that content was complete.
     pub since: Duration,
     /// In the order in which they happened.
@@ -110,6 +114,9 @@ pub struct Event {
     pub changed: u64,
     /// Whether earlier changes of the key may be omitted.
     pub merged: bool,
+    /// The value before the change, for a watcher of every change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old: Option<i64>,
     /// When it arrived.
     pub at: Duration,
 }
@@ -176,6 +183,9 @@ impl<'a> Replay<'a> {
         for step in &self.watcher.steps {
             match step {
                 Step::Event(event) => self.event(event)?,
+                Step::Reset { .. } if self.watcher.every_change => {
+                    return self.violation("kept changes were replaced", &[step]);
+                }
                 Step::Reset { span, at } => {
                     for (_, view) in self.views.iter_mut().filter(|(key, _)| span.contains(key)) {
                         (view.last, view.covered) = (None, Some(*at));
@@ -195,7 +205,14 @@ impl<'a> Replay<'a> {
         else {
             return self.violation("an event comes from no write to the watched keys", &[event]);
         };
+        if self.watcher.every_change && event.merged {
+            return self.violation("kept changes were replaced", &[event]);
+        }
         if let Some(last) = view.last {
+            if self.watcher.every_change && event.old != last.value {
+                return self
+                    .violation("an old value is not that of the event before", &[last, event]);
+            }
             if level != Level::Eventual && event.version < last.version {
                 return self.violation("a key went back to an older version", &[last, event]);
             }

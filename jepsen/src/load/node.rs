@@ -76,13 +76,14 @@ fn operation(workload: Workload, micro_op: &MicroOp, seen: &Seen) -> Result<Oper
             swap(expected, list)
         }
         MicroOp::Add { amount, .. } if workload.value_type() == v1::ValueType::Counter => {
-            Operation::CounterAdd(v1::CounterAdd { key, amount: *amount, least: None, most: None })
+            Operation::CounterAdd(v1::CounterAdd { key, amount: *amount, ..Default::default() })
         }
         MicroOp::BoundedAdd { amount, low, high, .. } => Operation::CounterAdd(v1::CounterAdd {
             key,
             amount: *amount,
             least: Some(*low),
             most: Some(*high),
+            must_exist: false,
         }),
         MicroOp::Add { amount, .. } if is_map => Operation::MapPut(v1::MapPut {
             key,

@@ -490,6 +490,7 @@ impl Cluster {
                 snapshots: self.layout.snapshots,
                 rebalance: self.layout.rebalance,
                 auto_split: true,
+                auto_merge: true,
                 http_api: false,
                 http_hosts: Vec::new(),
                 thresholds: self.layout.thresholds,

@@ -132,6 +132,13 @@ impl Engine for SimEngine {
         self.engine.reclaim(column, span);
     }
 
+    fn erase(&self, spared: Vec<Span>, done: Done) {
+        match self.sync() {
+            Ok(()) => self.engine.erase(spared, done),
+            Err(error) => done(Err(error)),
+        }
+    }
+
     fn release(&self, keys: Vec<Vec<u8>>) {
         self.trace.record(Kind::Released, &self.host, &self.host, &keys.concat());
     }

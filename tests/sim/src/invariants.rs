@@ -90,7 +90,7 @@ struct Inner {
     folds: folds::Folds,
     /// The hosts with a replica of each range.
     held: BTreeSet<(Arc<str>, RangeId)>,
-    /// Ranges whose replicas may be deleted.
+    /// Ranges whose replicas may be deleted, because they were dropped or have merged.
     dropped: BTreeSet<RangeId>,
     /// The members of each range in the newest configuration that any replica has applied, and its index.
     members: BTreeMap<RangeId, (u64, BTreeSet<NodeId>)>,
@@ -125,9 +125,30 @@ impl Inner {
             self.ids.applied(&entry);
             found.extend(self.folds.applied(range, index, &entry, &self.deltas));
             found.extend(self.replays.applied(range, index, &entry));
+            if self.replays.has_ignored(range, &entry) {
+                self.entries.forget_commit_ts(range, entry.commit_ts);
+            }
             found.extend(self.closed.applied(range, index, entry.commit_ts));
         }
         found
+    }
+
+    /// A host is about to replace two frozen replicas with that of their merged range, if the batch deletes the left one.
+    fn merges(&mut self, host: &Arc<str>, store: &dyn View, batch: &Batch) -> Option<Violation> {
+        let (into, _) =
+            applied_rows(batch).find(|(range, _)| meta_in_store(store, *range).is_none())?;
+        let deleted = batch.iter().filter_map(|write| match write {
+            Write::Delete { column: Column::Node, key: row } => key::node::decode_replica(row),
+            _ => None,
+        });
+        let mut freezes = deleted.filter_map(|range| meta_in_store(store, range)?.freeze());
+        let freeze = freezes.find(|freeze| freeze.into == into)?;
+        for half in [freeze.left, freeze.right] {
+            self.dropped.insert(half);
+            self.deltas.deletes(host, half);
+            self.closed.merged(half, into);
+        }
+        self.replays.merged(&freeze, batch)
     }
 
     /// Starts to replay a range from this store, if no other store has applied more of it.
@@ -190,6 +211,7 @@ impl Invariants {
         let inner = &mut *inner;
         inner.bounds.writes(host, batch);
         inner.committed.writes(host, batch);
+        let wrong_merge = inner.merges(host, store, batch);
         let mut deletable = inner.deletable(host);
         // The batch that creates a replica deletes the damaged one that it replaces.
         deletable.extend(batch.iter().filter_map(|write| match write {
@@ -197,6 +219,7 @@ impl Invariants {
             _ => None,
         }));
         let mut found = inner.logs.writes(host, batch, &inner.entries, &deletable);
+        found.extend(wrong_merge);
         for event in inner.deltas.writes(host, batch) {
             found.extend(match event {
                 Event::Accepts(delta) => inner.frontiers.accepts(&delta),

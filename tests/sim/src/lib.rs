@@ -31,6 +31,7 @@ mod freshness;
 pub mod invariants;
 mod links;
 mod net;
+pub mod paused_reader;
 pub mod scenario;
 mod seeds;
 mod tap;

@@ -34,6 +34,7 @@ pub use probes::ProbedRanges;
 use crate::applications::{self, Applications};
 use crate::chains::ReadPath;
 use crate::cluster::{Cluster, Crash};
+use crate::paused_reader::PausedReader;
 use crate::seeds::derive;
 use crate::trace::{Kind, Trace};
 use crate::violation::{Check, Violation, catch};
@@ -176,6 +177,7 @@ fn play(
     plan.workload.prepare(&mut cluster)?;
     let start = || Applications::start(&mut cluster, plan.clocks_agree());
     let applications = plan.applications.then(start).transpose()?;
+    let reader = PausedReader::start_in_some(&mut cluster, seed)?;
     let running = plan.workload.start(&mut cluster);
     let (mut hosts, mut split_keys) = (running.hosts(), plan.workload.split_keys());
     if let Some(applications) = &applications {
@@ -195,6 +197,7 @@ fn play(
     if let Some(applications) = applications {
         applications.finish(&mut cluster, clocks_agree_within)?;
     }
+    reader.map(|reader| reader.finish(&mut cluster)).transpose()?;
     converge(&mut cluster)?;
     nemesis.check_failures(&mut cluster)?;
     let summary = history.judge()?;

@@ -1,5 +1,6 @@
 //! Touches, edits and partial reads.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -63,6 +64,34 @@ async fn sets_and_maps_are_edited_and_read_in_part() -> Result<()> {
         let transaction = Transaction::new().edit("ada", fields(1, 1).remove("city").report());
         let (outcome, existed) = people.transact_and_report(transaction).await?.value;
         ensure!(outcome.is_applied() && existed == [false, true], "{existed:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn elements_beyond_one_edit_are_written_in_full_edits() -> Result<()> {
+    with_node("everyday-many-elements", async |cli, node| {
+        cli.ok("admin keyspace create tags --type set").await?;
+        let tags = node.client().keyspace("tags");
+        let elements = |count: usize, len: usize| {
+            (0..count).map(|number| format!("{number:0len$}")).collect::<Vec<_>>().join(" ")
+        };
+        for (count, len, writes) in [(1024, 4, 1), (1025, 4, 2), (5000, 4, 5), (258, 4096, 2)] {
+            for (action, size) in [("add", count), ("remove", 0)] {
+                // The repeated element fills no edit.
+                let line = format!("set {action} k {:0len$} {} -k tags", 0, elements(count, len));
+                let printed = cli.ok(&line).await?;
+                let versions: BTreeSet<_> = printed.lines().collect();
+                ensure!(printed.lines().count() == count + 1, "{action} of {count}");
+                ensure!(versions.len() == writes, "{action} of {count}: {versions:?}");
+                ensure!(tags.size("k").await?.value == size as u64, "{action} of {count}");
+            }
+        }
+        let line = format!("set add k {} {} last -k tags", elements(1030, 4), "x".repeat(4097));
+        let (out, err) = cli.exits(2, &line).await?;
+        ensure!(err.contains("failed at elements 1025 to 1032"), "{err}");
+        ensure!(out.lines().count() == 1024 && tags.size("k").await?.value == 1024);
         Ok(())
     })
     .await

@@ -68,3 +68,39 @@ async fn a_closed_pipe_ends_a_watch_quietly_and_its_event_comes_again() -> Resul
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_change_is_printed_with_its_old_value_and_a_restore_keeps_only_the_setting()
+-> Result<()> {
+    with_node("every-change", async |cli, _| {
+        cli.ok("admin keyspace create orders --keep-changes 1h").await?;
+        cli.ok("admin keyspace create tags --type set --keep-changes 1h").await?;
+        for line in ["put o new", "put o paid", "delete o", "put p new"] {
+            cli.ok(&format!("{line} -k orders")).await?;
+        }
+        let past = cli.ok("watch --key o -k orders --since 10m --no-follow").await?;
+        ensure!(
+            past == "put\to\tnew\nold\to\tnew\nput\to\tpaid\nold\to\tpaid\ndelete\to\n",
+            "{past}"
+        );
+        for line in ["set add t x y", "set remove t x"] {
+            cli.ok(&format!("{line} -k tags")).await?;
+        }
+        let lines = cli.ok("watch t -k tags --since 10m --no-follow --output json").await?;
+        let removal: Value = serde_json::from_str(lines.lines().last().context("no event")?)?;
+        ensure!(removal["partial"] == true && removal["old"]["value"][0] == "x", "{removal}");
+        let (_, error) = cli.exits(2, "watch o --every-change --no-follow").await?;
+        ensure!(error.contains("keyspace set default --keep-changes"), "{error}");
+
+        cli.exits(0, "backup create place").await?;
+        cli.ok("admin keyspace drop orders --yes").await?;
+        cli.exits(0, "restore place --keyspace orders").await?;
+        let restored = cli.ok("watch p -k orders --since 10m --no-follow").await?;
+        ensure!(
+            restored.starts_with("reset\t") && restored.ends_with("put\tp\tnew\n"),
+            "{restored}"
+        );
+        Ok(())
+    })
+    .await
+}

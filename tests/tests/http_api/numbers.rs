@@ -30,3 +30,25 @@ async fn an_add_or_an_aggregate_that_overflows_fails_and_names_its_key() -> Resu
     dir.discard();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adds_and_puts_can_keep_the_expiry_of_a_register() -> Result<()> {
+    let dir = RunDir::new("http-registers")?;
+    let (node, api) = single(&dir, &[]).await?;
+    for line in [
+        "PUT /kv/default/k?ttl=1h 1",
+        "PUT /kv/default/k?keep_expiry=true 2",
+        r#"POST /kv/default/k {"put": "3", "if": {"value": "2"}, "keep_expiry": true}"#,
+        r#"POST /commit {"writes": [{"key": "k", "put": "40", "keep_expiry": true}]}"#,
+        r#"POST /commit {"writes": [{"key": "k", "add": 1, "most": 41}]}"#,
+    ] {
+        api.json(line).await?;
+    }
+    ensure!(api.json(r#"POST /kv/default/k {"add": 1}"#).await?["sum"] == 42);
+    let entry = api.json(r#"POST /kv/default/k {"get": true}"#).await?;
+    ensure!(entry["value"] == "42" && entry["ttl_ms"].is_u64(), "{entry}");
+    api.expect(400, "DELETE /kv/default/k?keep_expiry=true", &[]).await?;
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}

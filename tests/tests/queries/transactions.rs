@@ -102,7 +102,7 @@ pub(super) async fn mistakes_are_refused(rows: &Keyspace) -> Result<()> {
             }
             tx.scan(counters, Scan::all()).await
         });
-        fails(written.await, Reason::ArgumentInvalid, "only registers")?;
+        fails(written.await, Reason::ArgumentInvalid, "only the put or delete")?;
     }
     let nested = rows.transaction(|outer| async move {
         outer.scan(rows, Scan::prefix("room/")).await?;

@@ -82,6 +82,9 @@ async fn a_commit_needs_rights_in_each_keyspace(cluster: &Secured) -> Result<()>
         let result = client.commit(first.clone().on(&sums, denied)).await;
         ensure!(result.as_ref().is_err_and(|error| error.reason == PermissionDenied), "{result:?}");
     }
+    // The error of an add to a register reveals whether it holds an integer.
+    let result = client.commit(Commit::new().on(&grouped, add("g/w"))).await;
+    ensure!(result.as_ref().is_err_and(|error| error.reason == PermissionDenied), "{result:?}");
     ensure!(client.commit(first.on(&sums, add("g/w").if_absent("g/r"))).await?.value.is_applied());
     Ok(())
 }

@@ -79,6 +79,13 @@ pub(super) const ALL: &[Directed] = &[
     bug("install-wipes-overlay", "sim", "a_snapshot_that_is_installed_"),
     bug("seal-ignored", "sim", "a_sealed_node_forwards_"),
     bug("retry-counted-twice", "sim", "an_add_accepted_by_two_nodes_counts_once_after_"),
+    bug("merge-unequal-folds", "sim", "no_write_fails_during_a_merge_"),
+    bug("merge-unequal-streams", "latitude_node", "a_member_confirms_only_once_"),
+    bug("merge-keeps-admission", "latitude_node", "after_a_merge_an_origin_does_not_"),
+    bug("frozen-lease", "sim", "a_frozen_range_serves_no_read_"),
+    bug("dropped-changes-ignored", "range", "a_sweep_resets_only_the_readers_"),
+    bug("index-trusted-after-snapshot", "sim", "a_replica_serves_no_kept_changes_"),
+    bug("purge-ignores-horizon", "sim", "a_purge_lets_no_late_retry_"),
 ];
 
 /// Whether a test must first pass without its bug.

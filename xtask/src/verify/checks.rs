@@ -22,7 +22,10 @@ pub(super) const PRODUCT: &[&str] = &[
     "proto",
     "crates",
     "benches",
+    ":!benches/README.md",
     ":!benches/floors.toml",
+    ":!benches/matrix",
+    ":!benches/ycsb",
     ":(exclude,glob)crates/**/tests/**",
     ":(exclude,glob)crates/**/tests.rs",
     ":(exclude,glob)crates/*/*.md",
@@ -57,10 +60,11 @@ const SEARCHES: [(&str, &str, &str); 5] = [
 ];
 
 /// The scripts in `tests/packages` that test no package: a name, the expected minutes, and a further input.
-const SOURCE_TESTS: [(&str, u64, &str); 4] = [
+const SOURCE_TESTS: [(&str, u64, &str); 5] = [
     ("workflows", 1, ".github"),
     ("interfaces", 15, "xtask/src/upgrade.rs"),
     ("sdks", 20, "xtask/src/upgrade.rs"),
+    ("ycsb", 4, "benches/ycsb"),
     ("git", 30, "Cargo.lock"),
 ];
 
@@ -234,7 +238,7 @@ fn faults() -> [Check; 5] {
     })
 }
 
-fn sources() -> [Check; 4] {
+fn sources() -> [Check; 5] {
     SOURCE_TESTS.map(|(name, minutes, input)| {
         let script = format!("tests/packages/{name}");
         Check::new(format!("source/{name}"), minutes, format!("{script}.sh QUICK_DIR"))

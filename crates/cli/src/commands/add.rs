@@ -1,4 +1,4 @@
-//! `latitude add`: adds to a counter.
+//! `latitude add`: adds to a counter, or to the integer in a register.
 
 use clap::Args;
 use latitude_client::{AddOutcome, Added, Answer};
@@ -19,7 +19,10 @@ pub(super) const EXAMPLES: &str = "\
 Prints the new sum. A causal or eventual add does not know the sum, and prints its version instead. If the new sum \
 would violate --min or --max, the command adds nothing, prints the current sum and exits with 1.
 
+A register must hold a decimal integer, or be absent. Its add is strict or sequential, and keeps the expiry unless you give --ttl.
+
 Examples:
+  latitude add visits 1
   latitude add likes 3 --keyspace counters
   latitude add stock -1 --min 0 --keyspace counters
   latitude add seats 2 --max 40 --keyspace counters";
@@ -27,7 +30,7 @@ Examples:
 /// The arguments of `latitude add`.
 #[derive(Args, Debug)]
 pub struct AddArgs {
-    /// The key of a counter, 1 to 4096 bytes
+    /// The key, 1 to 4096 bytes
     #[arg(value_name = "KEY")]
     key: String,
     /// The amount to add; a negative amount subtracts

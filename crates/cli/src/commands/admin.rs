@@ -8,11 +8,13 @@ pub(crate) mod events;
 pub(crate) mod explain_range;
 mod hot;
 pub(crate) mod keyspace;
+mod merge;
 pub(crate) mod moves;
 mod node;
 pub(crate) mod nodes;
 mod origins;
 pub(crate) mod plan;
+mod purge;
 mod range;
 pub(crate) mod ranges;
 mod rebalancer;
@@ -40,6 +42,7 @@ Examples:
   latitude admin ranges --keyspace users
   latitude admin deltas
   latitude admin audit --keyspace users
+  latitude admin purge --keyspace users
   latitude admin origins --keyspace users
   latitude admin seal n2 --wait 5m
   latitude admin hot
@@ -92,6 +95,12 @@ pub(crate) enum AdminCommand {
     ///
     /// Exits with 1 if replicas differ, and with 3 if some could not be compared.
     Audit(audit::AuditArgs),
+    /// Erase deleted data from the files of all nodes
+    ///
+    /// Exits with 0 once no store has a key or value that was deleted, overwritten, expired or dropped before the
+    /// call, with --keyspace only in that keyspace. That takes at least ten minutes after a deletion. Exits with 1 if places remain that only you can clear,
+    /// and with 3 if --wait ends first: the purge then continues. It does not change backups, exports or logs.
+    Purge(purge::PurgeArgs),
     /// List the nodes that accept local (causal and eventual) writes, and how far these are folded into the
     /// Raft log
     Origins(origins::OriginsArgs),
@@ -118,7 +127,7 @@ pub(crate) enum AdminCommand {
     Hot(hot::HotArgs),
     /// Explain the placement of a range, and how to improve it
     ExplainRange(explain_range::ExplainRangeArgs),
-    /// List recent elections, moves, splits, changes of health and slow requests, from all nodes
+    /// List recent elections, moves, splits, merges, changes of health and slow requests, from all nodes
     ///
     /// Each node keeps its last 500 events of each kind in memory, until it restarts. The command needs no quorum.
     Events(events::EventsArgs),
@@ -138,13 +147,13 @@ pub(crate) enum AdminCommand {
     ///
     /// This is a dry run: it changes nothing.
     Plan(plan::PlanArgs),
-    /// Split a range, or move its replicas and its leader
+    /// Split or merge a range, or move its replicas and its leader
     #[command(subcommand)]
     Range(range::RangeCommand),
     /// Remove a node from the cluster, or check whether it can be stopped
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Pause or resume automatic replica moves and range splits
+    /// Pause or resume automatic replica moves, splits and merges
     #[command(subcommand)]
     Rebalancer(rebalancer::RebalancerCommand),
     /// Finish an upgrade, after every node runs the new version
@@ -188,6 +197,7 @@ pub(super) async fn run(
         }
         AdminCommand::Transactions => transactions::run(&admin, output).await,
         AdminCommand::Audit(args) => audit::run(args, &admin, output).await,
+        AdminCommand::Purge(args) => purge::run(args, &admin, output).await,
         AdminCommand::Origins(args) => origins::run(args, &client, output).await,
         AdminCommand::Seal(args) => origins::set(&client, OriginState::Sealed, args, output).await,
         AdminCommand::Admit(args) => origins::set(&client, OriginState::Active, args, output).await,

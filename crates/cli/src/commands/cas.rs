@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace, value};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
-use crate::flags::ttl::TtlFlag;
+use crate::flags::ttl::ExpiryFlags;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
@@ -58,10 +58,10 @@ pub struct CasArgs {
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Delete the key instead of writing a new value
-    #[arg(long, conflicts_with = "ttl")]
+    #[arg(long, conflicts_with_all = ["ttl", "keep_expiry"])]
     delete: bool,
     #[command(flatten)]
-    ttl: TtlFlag,
+    expiry: ExpiryFlags,
     #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(super) async fn run(
     let new = value(args.new.as_deref(), args.file.as_deref(), context)?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
+    let keyspace = session.on(args.expiry.on(keyspace), &args.data.session);
     let answer = keyspace.compare_and_set(&key, expected, new).await?;
     let saved = session.save();
     match output.format() {

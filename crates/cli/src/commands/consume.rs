@@ -31,7 +31,7 @@ use crate::text;
 use crate::units::Lifetime;
 
 pub(super) const EXAMPLES: &str = "\
-Delivers the newest state of each key at least once, in order for that key. The handler gets batches of events as JSON \
+Delivers the newest state of each key at least once, in order for that key, or with --every-change each of its changes. The handler gets batches of events as JSON \
 lines, on the stdin of a command or in the body of a POST. The position is stored in the \
 cluster under NAME. Further runners of that name wait as standbys.
 
@@ -45,6 +45,7 @@ cluster under NAME. Further runners of that name wait as standbys.
 Examples:
   latitude consume welcome users/ -- ./send-mail.sh
   latitude consume search items/ --from-start --post https://search.internal/hook --secret-file key
+  latitude consume billing o/ -k orders --every-change -- ./bill.sh
   latitude consume archive orders/ --until-idle -- tee -a orders.jsonl";
 
 /// The exit code with which a command rejects its events: `EX_DATAERR` of sysexits.h.
@@ -78,19 +79,23 @@ pub struct ConsumeArgs {
     /// Allow http to an address that is not loopback
     #[arg(long, conflicts_with = "command")]
     allow_http: bool,
-    /// The most events in a batch, which also has at most 1 MiB
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    batch_size: u16,
+    /// The most events in a batch, which also has at most 1 MiB. Batches grow beyond 100 only while the handler is fast
+    /// [default: 1000, or 100 with --post]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    batch_size: Option<u16>,
     /// The time limit of the handler for one batch
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     handler_timeout: Lifetime,
     /// Begin a new consumer with the existing keys [default: with the next change]
     #[arg(long)]
     from_start: bool,
+    /// Deliver every change with its old value. The keyspace needs --keep-changes. Later runs of the consumer keep this option
+    #[arg(long)]
+    every_change: bool,
     /// Exit when all changes up to now are handled
     #[arg(long)]
     until_idle: bool,
-    /// The action after a restore, a recovery, or a pause that was longer than the cluster keeps deletions
+    /// The action after a restore, a recovery, or a pause that was longer than the cluster keeps deletions or changes
     #[arg(long, value_name = "ACTION", default_value = "stop")]
     on_reset: OnReset,
     /// Read and send keys as hexadecimal
@@ -107,7 +112,7 @@ pub struct ConsumeArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum OnReset {
-    /// Exit with an error, because deletions may be lost
+    /// Exit with an error, because deletions or changes may be lost
     Stop,
     /// Send a `reset` event, and then the existing keys
     Rescan,
@@ -137,9 +142,14 @@ pub(super) async fn run(
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let mut consumer = keyspace.consumer(&args.name, text::bytes(&args.prefix, args.hex)?);
     consumer = consumer.label(format!("{host}:{}", std::process::id()));
-    consumer = consumer.batch_size(args.batch_size.into()).handler_timeout(args.handler_timeout.0);
+    // Each batch of a command starts two processes. A web server may limit the size of a request.
+    let batch_size = args.batch_size.unwrap_or(if args.post.is_some() { 100 } else { 1000 });
+    consumer = consumer.batch_size(batch_size.into()).handler_timeout(args.handler_timeout.0);
     if args.from_start {
         consumer = consumer.initial();
+    }
+    if args.every_change {
+        consumer = consumer.every_change();
     }
     if args.until_idle {
         consumer = consumer.until_idle();

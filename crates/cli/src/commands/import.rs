@@ -4,6 +4,7 @@ mod advice;
 mod gzip;
 mod pipeline;
 mod tally;
+mod together;
 pub(super) mod window;
 pub(super) mod write;
 
@@ -49,8 +50,8 @@ Formats, with one row per line as `latitude export` writes them:
 
 For the files of other programs, --key-column and --value select table columns or JSON fields. Without --value, the \
 whole row is stored as a JSON object, or as the fields of a map. With these flags, with --object, and in any CSV file, a duplicate \
-of one of the first three million keys is an error. With --key-column, a .tsv file is read as a table with a header. \
-Windows and Mac line endings, byte-order marks and UTF-16 are accepted, and blank lines are skipped.
+of one of the first three million keys is an error. With --key-column, or with the columns Key and Value, a .tsv file is read as a table with a header. \
+Windows and Mac line endings, byte-order marks and UTF-16 with such a mark are accepted, and blank lines are skipped.
 
 The syntax of a value, in JSON or in a cell, depends on the keyspace's type:
   register  \"text\" (unquoted in a cell)      counter   42
@@ -345,7 +346,7 @@ async fn inspect<R: AsyncRead + Unpin>(
             if let Some(hint) = advice::for_sample(head, layout, typed) {
                 return Failure::UsageWithHint { message, hint };
             }
-            let HeaderError::Missing { wanted, names, .. } = why else {
+            let HeaderError::Missing { wanted, names, line } = why else {
                 return Failure::Usage(message);
             };
             let (names, typed) = match escaped_cells {
@@ -354,8 +355,10 @@ async fn inspect<R: AsyncRead + Unpin>(
                 }
                 cells => (cells.unwrap_or(names), typed.to_vec()),
             };
+            // Without a header, the lines above would be rows too.
+            let may_be_row = has_header && (line == 1 || layout.dump.comment.is_some());
             let hint =
-                advice::for_missing_header(&wanted, &names, 0, &typed).filter(|_| has_header);
+                advice::for_missing_header(&wanted, &names, 0, &typed).filter(|_| may_be_row);
             let hint = hint.unwrap_or_else(|| advice::advice(&wanted, &names, &typed));
             Failure::UsageWithHint { message, hint }
         }

@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace, value};
 use crate::flags::session::{CommandSession, DurabilityFlags, durable};
-use crate::flags::ttl::TtlFlag;
+use crate::flags::ttl::ExpiryFlags;
 use crate::output::Output;
 use crate::output::receipt::print_written;
 use crate::text::{self, parse_context};
@@ -22,6 +22,7 @@ Replaces any old value and its expiry, and prints the version of the write. Put 
 Examples:
   latitude put greeting hello
   latitude put session/7 ada --ttl 30m
+  latitude put session/7 grace --keep-expiry
   latitude put photo --file photo.jpg
   date | latitude put now -
   latitude put note both --keyspace notes --context AZkD
@@ -43,7 +44,7 @@ pub struct PutArgs {
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<Bytes>,
     #[command(flatten)]
-    ttl: TtlFlag,
+    expiry: ExpiryFlags,
     #[command(flatten)]
     durability: DurabilityFlags,
     #[command(flatten)]
@@ -60,7 +61,7 @@ pub(super) async fn run(
         .ok_or_else(|| Failure::Usage("the value is missing: give VALUE or --file".to_string()))?;
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
-    let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
+    let keyspace = session.on(args.expiry.on(keyspace), &args.data.session);
     let answer = match args.context {
         Some(context) => keyspace.put_sibling(&key, value, context).await?,
         None => keyspace.put(&key, value).await?,

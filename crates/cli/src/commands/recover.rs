@@ -216,6 +216,7 @@ async fn saved_keyspaces(
             default_ttl: time(settings.default_ttl_ms),
             group_separator: settings.group_separator.into(),
             keep_deletes: time(settings.keep_deletes_ms),
+            keep_changes: time(settings.keep_changes_ms),
             uncompressed: settings.compress == Some(false),
             max_size: Some(settings.max_size_bytes).filter(|bytes| *bytes != 0),
         };

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, ValueEnum};
-use latitude_client::{Edit, Reason};
+use latitude_client::Edit;
+use latitude_rpc::NAMES_MAX;
+use latitude_rpc::pb::v1;
 
 use super::part::{self, Wanted};
 use crate::context::Context;
@@ -94,50 +96,63 @@ pub(super) async fn run(
     let mut session = CommandSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(args.ttl.on(keyspace), &args.data.session);
-    let alone = args.elements.len() == 1;
-    let mut distinct = BTreeSet::new();
-    let names: Vec<&str> =
-        args.elements.iter().map(String::as_str).filter(|name| distinct.insert(*name)).collect();
-    let edit = names.iter().fold(Edit::new(), |edit, name| {
-        if adds { edit.set_add(name) } else { edit.set_remove(name) }
-    });
     if args.report {
+        let (names, edit) = edit_of(&args.elements, adds);
         let answer = keyspace.edit(&key, edit.report()).await?;
         let saved = session.save();
         part::print_report(&key, &names, &answer, &args.data, output)?;
         saved?;
         return Ok(Exit::Success);
     }
-    if !alone {
-        match keyspace.edit(&key, edit).await {
-            // One edit cannot hold all elements.
-            Err(error) if error.reason == Reason::BatchTooLarge && !error.may_have_applied() => {}
-            edited => {
-                let (answer, saved) = (edited?.map(|edited| edited.version), session.save());
-                for _ in &args.elements {
-                    print_written(&key, &answer, true, &args.data, output)?;
-                }
-                saved?;
-                return Ok(Exit::Success);
+    // One write at a time, so that after a failure the state of the other elements is known.
+    let mut rest = &args.elements[..];
+    while !rest.is_empty() {
+        let (elements, later) = rest.split_at(fitting_one_edit(rest));
+        let written = match (elements, adds) {
+            ([element], true) => keyspace.set_add(&key, element).await,
+            ([element], false) => keyspace.set_remove(&key, element).await,
+            _ => {
+                let edited = keyspace.edit(&key, edit_of(elements, adds).1).await;
+                edited.map(|answer| answer.map(|edited| edited.version))
             }
-        }
-    }
-    // Write one element at a time, so that after a failure the state of the other elements is known.
-    for element in &args.elements {
-        let written = match adds {
-            true => keyspace.set_add(&key, element).await,
-            false => keyspace.set_remove(&key, element).await,
         };
-        let answer = written.inspect_err(|_| {
-            if !alone {
-                let element = text::one_line(element.as_bytes());
-                let note = format!("failed at element {element}: earlier elements were applied, later elements were not attempted");
-                let _ = output.note(&note);
-            }
-        })?;
-        let saved = session.save();
-        print_written(&key, &answer, true, &args.data, output)?;
+        if written.is_err() && elements.len() < args.elements.len() {
+            let applied = args.elements.len() - rest.len();
+            let (first, last) = (applied + 1, applied + elements.len());
+            let note = format!(
+                "failed at elements {first} to {last}: earlier elements were applied, later elements were not attempted"
+            );
+            let _ = output.note(&note);
+        }
+        let (answer, saved) = (written?, session.save());
+        for _ in elements {
+            print_written(&key, &answer, true, &args.data, output)?;
+        }
         saved?;
+        rest = later;
     }
     Ok(Exit::Success)
+}
+
+/// The distinct elements in their order, and the edit that adds or removes them.
+fn edit_of(elements: &[String], adds: bool) -> (Vec<&str>, Edit) {
+    let mut distinct = BTreeSet::new();
+    let names: Vec<&str> =
+        elements.iter().map(String::as_str).filter(|name| distinct.insert(*name)).collect();
+    let edit = names.iter().fold(Edit::new(), |edit, name| {
+        if adds { edit.set_add(name) } else { edit.set_remove(name) }
+    });
+    (names, edit)
+}
+
+/// The number of leading elements that fit one edit, and at least one. A repeated element counts once.
+fn fitting_one_edit(elements: &[String]) -> usize {
+    let (mut distinct, mut bytes) = (BTreeSet::new(), 0);
+    let excess = elements.iter().position(|element| {
+        if distinct.insert(element) {
+            bytes += element.len();
+        }
+        distinct.len() > NAMES_MAX || bytes > v1::Edit::BYTES_MAX
+    });
+    excess.unwrap_or(elements.len()).max(1)
 }

@@ -16,6 +16,7 @@ mod line;
 mod session;
 mod state;
 mod terminal;
+mod words;
 
 use std::io::{self, IsTerminal};
 use std::rc::Rc;
@@ -42,6 +43,9 @@ pub(super) const EXAMPLES: &str = "\
 Type `help` to list the commands. Data and admin commands work as on the command line. The flags of `latitude shell` \
 are the defaults for every line; `use`, `level` and `receipt` change them, and a flag on a line overrides them. \
 Ctrl-C cancels the running command or ends a watch or a lock, and Ctrl-D exits.
+
+Put a word in quotes if it has a space, a quote or a backslash, or begins with #, as in '{\"a\":1}'. A line that would \
+lose such a character is refused. A # before a space begins a comment.
 
 All lines share one session, so each command sees the effects of earlier reads and writes, at any level. `session \
 save` and `session load` transfer the session to another shell. `session off` and --no-session turn it off.

@@ -19,7 +19,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, keyspace};
 use crate::flags::session::CommandSession;
-use crate::flags::ttl::TtlFlag;
+use crate::flags::ttl::ExpiryFlags;
 use crate::message::excerpt;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::{Format, Output};
@@ -64,10 +64,10 @@ pub struct TxnArgs {
     /// Require that the key's last change is still at this time, as printed by `get --changed`
     #[arg(long, value_name = "KEY=TIME", help_heading = "Conditions")]
     if_unchanged: Vec<String>,
-    /// Require that a counter is at least SUM after its --add
+    /// Require that the key is at least SUM after its --add
     #[arg(long, value_name = "KEY=SUM", help_heading = "Conditions")]
     min: Vec<String>,
-    /// Require that a counter is at most SUM after its --add
+    /// Require that the key is at most SUM after its --add
     #[arg(long, value_name = "KEY=SUM", help_heading = "Conditions")]
     max: Vec<String>,
     /// Write a key
@@ -76,7 +76,7 @@ pub struct TxnArgs {
     /// Delete a key
     #[arg(long, value_name = "KEY", help_heading = "Writes")]
     delete: Vec<String>,
-    /// Add to a counter; a negative amount subtracts
+    /// Add to a counter, or to the integer in a register; a negative amount subtracts
     #[arg(long, value_name = "KEY=AMOUNT", help_heading = "Writes")]
     add: Vec<String>,
     /// Reset a counter to zero
@@ -104,7 +104,7 @@ pub struct TxnArgs {
     #[arg(long, value_name = "TEXT", default_value = "=", value_parser = NonEmptyStringValueParser::new())]
     delimiter: String,
     #[command(flatten)]
-    ttl: TtlFlag,
+    expiry: ExpiryFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
@@ -116,7 +116,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let parts = args.parts()?;
     let mut session = CommandSession::of(&args.data.session)?;
-    let handle = session.on(args.ttl.on(keyspace(&args.data, context)?), &args.data.session);
+    let handle = session.on(args.expiry.on(keyspace(&args.data, context)?), &args.data.session);
     let answer = args.send(&parts, &handle).await?;
     let saved = session.save();
     let outcome = match answer.value {
@@ -201,7 +201,7 @@ impl TxnArgs {
             return Err(Error::new(Reason::LevelNotForCondition, message));
         }
         let commit = parts.iter().fold(Commit::new(), |commit, part| {
-            let keyspace = self.ttl.on(handle.client().keyspace(part.keyspace));
+            let keyspace = self.expiry.on(handle.client().keyspace(part.keyspace));
             commit.on(&keyspace, part.transaction.clone())
         });
         handle.commit(commit).await

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::data::{DataArgs, key_form, keyspace};
 use crate::flags::session::CommandSession;
-use crate::flags::ttl::TtlFlag;
+use crate::flags::ttl::ExpiryFlags;
 use crate::output::receipt::{print_json, print_receipt};
 use crate::output::value::put_bytes;
 use crate::output::{Format, Output};
@@ -52,7 +52,7 @@ pub struct UpdateArgs {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    ttl: TtlFlag,
+    expiry: ExpiryFlags,
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
@@ -78,7 +78,7 @@ pub(super) async fn run(
         (text::key(&args.key, args.data.hex)?, Program::find(args.command, output.format())?);
     let default = args.default.map(|value| Bytes::from(value.into_vec()));
     let mut session = CommandSession::of(&args.data.session)?;
-    let keyspace = args.ttl.on(session.on(keyspace(&args.data, context)?, &args.data.session));
+    let keyspace = args.expiry.on(session.on(keyspace(&args.data, context)?, &args.data.session));
     let change = |old: Option<Bytes>| change(&program, old.or(default.clone()), args.raw, context);
     let answer = match keyspace.try_update(&key, change).await {
         Ok(answer) => answer,

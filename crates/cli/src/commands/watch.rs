@@ -22,6 +22,7 @@ use crate::output::sink::Sink;
 use crate::output::value::KeyForm;
 use crate::output::{Format, Output};
 use crate::signals::{self, StopSignals};
+use crate::units::Lifetime;
 use crate::{input, text};
 
 pub(super) const EXAMPLES: &str = "\
@@ -35,12 +36,17 @@ The watch continues at another node if its node fails. A position lets a later c
 stopped. It is printed on stderr after Ctrl-C, kept in --position-file, and with --output json is part of the last \
 event of each batch. After a pause, an event may have only the newest value of its key.
 
+With --every-change, no change is omitted, and there are two more kinds of lines:
+  old<TAB>key<TAB>value     the key had this value before the next line
+  edit<TAB>key<TAB>value    like put, but this line and `old` have only the elements that the write has named
+
 Examples:
   latitude watch orders/
   latitude watch config/ --initial --level causal
   latitude watch --key config/mode --count 1
   latitude watch orders/ --position-file orders.position --output json
-  latitude watch orders/ --position-file orders.position --no-follow";
+  latitude watch orders/ --position-file orders.position --no-follow
+  latitude watch --key o/1 -k orders --since 3h --no-follow";
 
 /// The size limit of a position file. A position grows with the number of watched ranges.
 const POSITION_LEN_MAX: usize = 16 << 20;
@@ -59,6 +65,12 @@ pub struct WatchArgs {
     /// First print the keys that exist, unless the watch resumes from a position
     #[arg(long)]
     initial: bool,
+    /// Print every change with its old value, also after a pause. The keyspace needs --keep-changes. Pass it again to resume
+    #[arg(long)]
+    every_change: bool,
+    /// Begin this long ago, like 3h, unless the watch resumes from a position. Implies --every-change
+    #[arg(long, value_name = "DURATION", conflicts_with = "initial")]
+    since: Option<Lifetime>,
     /// Resume from this position of an earlier watch of the same keys
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     from: Option<String>,
@@ -101,7 +113,12 @@ pub(super) async fn run(
         (Some(key), _) => keyspace.watch_key(text::key(key, args.hex)?),
         (None, prefix) => keyspace.watch(text::bytes(prefix.as_deref().unwrap_or(""), args.hex)?),
     };
-    let begins_now = position.is_none() && !args.initial;
+    let begins_now = position.is_none() && !args.initial && args.since.is_none();
+    let builder = match args.since {
+        Some(Lifetime(age)) => builder.since(age),
+        None if args.every_change => builder.every_change(),
+        None => builder,
+    };
     let builder = match position {
         Some(position) => builder.from(position),
         None if args.initial => builder.initial(),
@@ -146,6 +163,8 @@ async fn follow(
     let mut left = args.count.map_or(usize::MAX, |count| count as usize);
     let mut stalled: Vec<(Bytes, Option<Bytes>)> = Vec::new();
     let mut progress_at = Instant::now();
+    let mut may_begin_too_early =
+        args.since.is_some() && args.from.is_none() && args.position_file.is_none();
     while left > 0 {
         let changes = if args.no_follow {
             let (before, patience) = (watch.position(), args.connect.timeout);
@@ -187,6 +206,11 @@ async fn follow(
             }
         }
         output.flush()?;
+        let is_reset =
+            |event: &latitude_client::Event| matches!(event, latitude_client::Event::Reset { .. });
+        if changes.events.iter().any(is_reset) && std::mem::take(&mut may_begin_too_early) {
+            output.note("the keyspace has not kept its changes for that long, so these are the current keys: try a shorter --since")?;
+        }
         save(watch, args, output)?;
         left = left.saturating_sub(changes.events.len());
         if !changes.events.is_empty() {

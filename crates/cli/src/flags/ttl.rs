@@ -1,4 +1,4 @@
-//! The flag `--ttl` of writes.
+//! The flags `--ttl` and `--keep-expiry` of writes.
 
 use clap::Args;
 use latitude_client::Keyspace;
@@ -25,5 +25,22 @@ impl TtlFlag {
             Some(ttl) => keyspace.with_ttl(ttl.0),
             None => keyspace,
         }
+    }
+}
+
+/// The expiry of a write that replaces the value of a register.
+#[derive(Args, Debug)]
+pub(crate) struct ExpiryFlags {
+    #[command(flatten)]
+    ttl: TtlFlag,
+    /// Keep the expiry of a register that exists, so that a TTL applies only to a new key. Always writes through the Raft log
+    #[arg(long)]
+    keep_expiry: bool,
+}
+
+impl ExpiryFlags {
+    /// Applies the flags to a keyspace handle.
+    pub(crate) fn on(&self, keyspace: Keyspace) -> Keyspace {
+        self.ttl.on(if self.keep_expiry { keyspace.keeping_expiry() } else { keyspace })
     }
 }

@@ -10,11 +10,11 @@ use tokio::io::AsyncRead;
 use super::object::compact;
 use super::pieces::{Ending, Piece, Pieces};
 use super::source::Source;
-use super::splitter::Splitter;
+use super::splitter::{Splitter, Text};
 use super::table::{Header, HeaderError, Table};
 use super::{
-    Columns, Dump, LINE_LEN_MAX, Row, RowError, RowFormat, RowWarning, ValueType, envelope,
-    members, postgres, shape, tsv,
+    Columns, Dump, LINE_LEN_MAX, PARTS_MAX, Row, RowError, RowFormat, RowWarning, ValueType,
+    envelope, members, postgres, shape, tsv,
 };
 use crate::message::excerpt;
 use crate::text::parse_date;
@@ -110,14 +110,18 @@ impl Parser {
         let is_table = layout.is_table();
         let Layout { format, columns, separator, dump } = layout;
         let line_end = source.line_end().await?;
-        let seen =
-            (columns.is_some() || format == RowFormat::Csv || dump.object).then(SeenKeys::default);
+        let mut line = 1 + skip_comments(&mut source, dump.comment, line_end).await?;
+        let has_header = format == RowFormat::Tsv && !is_table && {
+            let found = source.peek(|head, is_all| tsv::has_header(head, is_all, line_end));
+            found.await?.unwrap_or(Ok(false))?
+        };
+        let seen = (has_header || columns.is_some() || format == RowFormat::Csv || dump.object)
+            .then(SeenKeys::default);
         let field = columns.as_ref().and_then(|columns| columns.value.clone());
         let separator = separator.or((format == RowFormat::Tsv).then_some(b'\t'));
         let columns = columns.unwrap_or_default();
-        let mut line = 1 + skip_comments(&mut source, dump.comment, line_end).await?;
         let (kind, splitter) = match format {
-            RowFormat::Tsv if !is_table => (Kind::Tsv, Splitter::lines(line_end)),
+            RowFormat::Tsv if !is_table && !has_header => (Kind::Tsv, Splitter::lines(line_end)),
             RowFormat::Jsonl if dump.object => {
                 (Kind::Members { field }, Splitter::members(line_end, dump.rows.as_deref()))
             }
@@ -209,6 +213,9 @@ impl Parser {
         if let Some(path) = self.dump.rows.as_ref().filter(|_| line.is_empty()) {
             return Err(RowError::NoRows { path: path.clone() });
         }
+        if line.len() > PARTS_MAX && self.parts(line) > PARTS_MAX {
+            return Err(RowError::TooManyParts);
+        }
         let value_type = self.dump.encoded_type(self.value_type);
         let row = match &mut self.kind {
             // A spreadsheet saves an empty row as tabs only.
@@ -219,6 +226,7 @@ impl Parser {
                 Some(tsv::read(&[line, b"\t"].concat(), value_type)?)
             }
             Kind::Members { field } => Some(members::read(line, field.as_deref(), value_type)?),
+            Kind::Tsv if tsv::is_header(line) => return Err(RowError::LateHeader),
             Kind::Tsv => {
                 self.warning = tsv::warning(line);
                 Some(tsv::read(line, value_type)?)
@@ -257,6 +265,20 @@ impl Parser {
             seen.check(&key, piece.number)?;
         }
         Ok(Some(Row { key, value, expires_at }))
+    }
+
+    /// Estimates the fields and elements in a row's JSON, each of which takes far more memory than its text.
+    fn parts(&self, line: &[u8]) -> usize {
+        let (is_json, mut text) = (self.is_json(), Text::Outside);
+        if !is_json && self.value_type == ValueType::Register {
+            return 0;
+        }
+        // In a cell, the quotes of JSON may be doubled.
+        let separates = |byte: &&u8| {
+            text = text.after(**byte);
+            **byte == b',' && (!is_json || text == Text::Outside)
+        };
+        line.iter().filter(separates).count()
     }
 
     /// Whether the file has had rows, and none with a value. etcd omits an empty value, but with `--keys-only` it omits
@@ -434,6 +456,7 @@ mod tests {
             "id|name|city\n1|Zoë|Rome\n2|Li|Lima\n",
             "id, name, city\n1, \"Zoë, the first\", Rome\n2, Li, Lima\n",
             "People of 2024\n\n# Exported today\nId ,Name ,City \n1,Zoë,Rome\n2,Li,Lima\n",
+            "Source,Town hall,2024\n,,\nid,name,city\n1,Zoë,Rome\n2,Li,Lima\n",
             "Exported,2024-01-01\nid,name,city\n1,\"Zoë\" ,Rome\n2,Li,Lima\n",
             "city,id,name,\nRome,1,\"Zoë\nthe first\",\nLima,2,Li,\n",
         ] {
@@ -445,6 +468,55 @@ mod tests {
         // A tab-separated table in TSV format.
         let read = read(b"id\tcity\n1\t\"Rome\"\n", RowFormat::Tsv, city).await;
         assert_eq!(read, "1=Rome");
+    }
+
+    #[tokio::test]
+    async fn a_sheet_with_tabs_is_a_table_unless_its_header_could_be_a_row() {
+        let rows = "folder\tD:\\team\\notes\nscreen\t\"27\"\" wide\"\n";
+        for header in ["Key\tValue", "\"key\"\t\"value\"", "Settings\t\n\t\nKEY\tVALUE"] {
+            for file in saved(&format!("{header}\n{rows}")) {
+                let read = read(&file, RowFormat::Tsv, None).await;
+                assert_eq!(read, r#"folder=D:\team\notes, screen=27" wide"#, "{header}");
+            }
+        }
+        for (text, result) in [
+            ("key\tvalue\na\t1\n", "--key-column key --value value"),
+            ("By\tLi\nKey\tValue\na\t1\n", "2 LINE_HEADER"),
+            ("\\x6bey\tvalue\n", "key=value"),
+            ("a\t1\nkey\tvalue\n", "a=1, key=value"),
+        ] {
+            for file in saved(text) {
+                let read = read(&file, RowFormat::Tsv, None).await;
+                assert!(read.contains(result), "{text:?}: {read}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_parts_of_a_row_are_counted_before_they_are_stored() {
+        let commas = ",".repeat(PARTS_MAX + 1);
+        for (format, value_type, text, result) in [
+            (
+                RowFormat::Csv,
+                ValueType::Register,
+                format!("key,value\na,b{}\n", &commas[..70_000]),
+                "LINE_CELLS",
+            ),
+            (RowFormat::Tsv, ValueType::Set, format!("a\t[{commas}]\n"), "LINE_TOO_LONG"),
+            (RowFormat::Jsonl, ValueType::Register, format!("{{{commas}}}\n"), "LINE_TOO_LONG"),
+            (
+                RowFormat::Jsonl,
+                ValueType::Register,
+                format!("{{\"key\":1,\"value\":\"{commas}\"}}\n"),
+                "ok",
+            ),
+        ] {
+            let source = Source::open(text.as_bytes(), None).await.unwrap();
+            let (parser, mut pieces) =
+                Parser::open(source, Layout::plain(format, None)).await.unwrap();
+            let row = parser.of(value_type).read(&pieces.next().await.unwrap().unwrap());
+            assert_eq!(row.err().map_or("ok", |error| error.name()), result, "{format:?}");
+        }
     }
 
     #[tokio::test]
@@ -465,6 +537,7 @@ mod tests {
                 "name;city\nZoe;Rome\n",
                 r#"line 1: no column is named "id"; the columns are: "name", "city""#,
             ),
+            ("By,Li\n\na,b,c\n1,2,3\n", r#"line 3: no column is named "id"; the columns are: "a""#),
             ("\nid,n,n\n1,2,3\n", r#"line 2: two columns are named "n""#),
             ("id,\"n\n1,2\n", "line 1: a quote is opened"),
             ("id,nÿ", "line 1: byte 5 of the line is not valid UTF-8"),
@@ -498,7 +571,6 @@ mod tests {
             (RowFormat::Csv, "key,value\nkey,value\n", Some(RowWarning::Header)),
             (RowFormat::Csv, "key,value,note\nNorth Europe,,\n", Some(RowWarning::Title)),
             (RowFormat::Csv, "key,value\na,\"Open\nb,two\nc,5\"\n", Some(RowWarning::JoinedRows)),
-            (RowFormat::Tsv, "key\tvalue\n", Some(RowWarning::Header)),
         ] {
             let source = Source::open(text.as_bytes(), None).await.unwrap();
             let layout = Layout::plain(format, None);

@@ -1,12 +1,11 @@
 //! Decodes a file to UTF-8, in bounded memory.
 //!
 //! A byte-order mark selects UTF-8 or UTF-16, and is removed. Without one, the encoding is the one that the
-//! caller gives, or UTF-16 if every other byte at the start is zero, or else UTF-8. Code pages cannot be
-//! distinguished, so none is guessed: the parser rejects a line that is not valid UTF-8.
+//! caller gives, or else UTF-8. None is guessed. UTF-8 passes unchanged, so that a rejected line keeps its bytes.
 
 use std::io;
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The size of one read.
@@ -35,10 +34,10 @@ pub(crate) struct Source<R> {
 }
 
 impl<R: AsyncRead + Unpin> Source<R> {
-    /// Reads the start of the file, and detects its encoding. A byte-order mark overrides `encoding`.
+    /// Reads the start of the file, and chooses its decoder. A byte-order mark overrides `encoding`.
     ///
     /// # Errors
-    /// If the file cannot be read, or is an archive or a workbook.
+    /// If the file cannot be read, or is not text in that encoding, like an archive or a workbook.
     pub(crate) async fn open(file: R, encoding: Option<&'static Encoding>) -> io::Result<Self> {
         let mut source = Self {
             file,
@@ -57,15 +56,11 @@ impl<R: AsyncRead + Unpin> Source<R> {
         }
         source.read = length as u64;
         let start = &source.raw[..length];
-        if let Some(why) = unsupported_format(start) {
+        let (encoding, mark) = Encoding::for_bom(start).unwrap_or((encoding.unwrap_or(UTF_8), 0));
+        if let Some(why) = unsupported_format(start, encoding) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        let (found, mark) = match Encoding::for_bom(start) {
-            Some((found, mark)) => (Some(found), mark),
-            None => (encoding.or_else(|| utf16_without_mark(start)), 0),
-        };
-        source.decoder =
-            found.filter(|found| *found != UTF_8).map(Encoding::new_decoder_without_bom_handling);
+        source.decoder = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());
         source.decode(mark, length);
         Ok(source)
     }
@@ -180,28 +175,27 @@ impl<R: AsyncRead + Unpin> Source<R> {
     }
 }
 
-/// Detects a file in an unsupported binary format, and returns the error message.
-fn unsupported_format(start: &[u8]) -> Option<&'static str> {
-    let kinds: [(&[u8], &str); 5] = [
-        (b"PK\x03\x04", "it is a workbook or a ZIP archive: save the sheet as CSV, or unpack it"),
-        (b"\xd0\xcf\x11\xe0", "it is an old workbook: save the sheet as CSV"),
-        (b"\x1f\x8b", "it is compressed: use `zcat FILE | latitude import - --format FORMAT`"),
-        (
-            b"\x28\xb5\x2f\xfd",
-            "it is compressed: use `zstdcat FILE | latitude import - --format FORMAT`",
-        ),
-        (b"\xff\xfe\0\0", "it is UTF-32: save it as UTF-8"),
-    ];
-    kinds.iter().find(|(mark, _)| start.starts_with(mark)).map(|(_, why)| *why)
-}
-
-/// Detects UTF-16 whose first two characters are ASCII. UTF-8 text does not start with such zero bytes.
-fn utf16_without_mark(start: &[u8]) -> Option<&'static Encoding> {
-    match start {
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] => Some(UTF_16LE),
-        [0, 1..=0x7f, 0, 1..=0x7f, ..] => Some(UTF_16BE),
-        _ => None,
-    }
+/// The error message for a file that is not text in this encoding.
+fn unsupported_format(start: &[u8], encoding: &'static Encoding) -> Option<&'static str> {
+    Some(match start {
+        [b'P', b'K', 3, 4, ..] => {
+            "it is a workbook or a ZIP archive: save the sheet as CSV, or unpack it"
+        }
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => "it is an old workbook: save the sheet as CSV",
+        [0x1f, 0x8b, ..] => "it is compressed: use `zcat FILE | latitude import - --format FORMAT`",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+            "it is compressed: use `zstdcat FILE | latitude import - --format FORMAT`"
+        }
+        [0xff, 0xfe, 0, 0, ..] => "it is UTF-32: save it as UTF-8",
+        // These zeros are valid UTF-8, and would become part of the keys.
+        [1..=0x7f, 0, 1..=0x7f, 0, ..] if encoding == UTF_8 => {
+            "it seems to be UTF-16 without a byte-order mark: pass --encoding utf-16le"
+        }
+        [0, 1..=0x7f, 0, 1..=0x7f, ..] if encoding == UTF_8 => {
+            "it seems to be UTF-16 without a byte-order mark: pass --encoding utf-16be"
+        }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -250,7 +244,8 @@ mod tests {
             }
         }
         let ascii = utf16("a\t1\n", u16::to_le_bytes);
-        assert_eq!(text(&ascii, 1, None).await.unwrap(), b"a\t1\n");
+        let unmarked = text(&ascii, 1, None).await.unwrap_err();
+        assert!(unmarked.to_string().ends_with("--encoding utf-16le"), "{unmarked}");
         assert_eq!(text(b"Zo\xeb", 1, Some("windows-1252")).await.unwrap(), "Zoë".as_bytes());
         for short in [&b""[..], b"a", b"\xef\xbb\xbf"] {
             let content = short.strip_prefix(b"\xef\xbb\xbf").unwrap_or(short);

@@ -18,7 +18,7 @@ use crate::message::excerpt;
 pub(super) const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// The number of lines that are searched for the header. A title, an author or a date may precede it.
-const HEADER_SEARCH_LINES: usize = 20;
+pub(super) const HEADER_SEARCH_LINES: usize = 20;
 
 /// The number of rows that select the separator with `--columns` and `--short-rows`. The first one may have none.
 const SHORT_ROWS_COMPARED: usize = 20;
@@ -84,6 +84,12 @@ pub(crate) enum HeaderError {
         /// The line that has the required columns.
         header: u64,
     },
+    /// A TSV file begins with `key`, `value`, which an export of 0.6.0 can have as a row.
+    #[error(
+        "its first row is either a header or the key \"key\": for a header, pass --key-column key --value value; for \
+         a key, write it as \\x6bey"
+    )]
+    RowOrHeader,
     /// The header does not end in the part of the file that is searched for it.
     #[error(
         "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: check that the file is \
@@ -194,7 +200,7 @@ impl Header {
         first_line: u64,
     ) -> Option<Result<Self, (usize, HeaderError)>> {
         let (mut begins, mut line) = (0, first_line);
-        let mut failure = (0, HeaderError::Empty);
+        let (mut failure, mut follows_blank) = ((0, HeaderError::Empty), false);
         for _ in 0..HEADER_SEARCH_LINES {
             let step = splitter.step(&head[begins..]);
             if step.ends.is_none() && !is_all {
@@ -205,7 +211,8 @@ impl Header {
             if row.is_empty() && step.ends.is_none() {
                 break;
             }
-            // A line of several cells is the header, unless a wider line with the wanted columns follows.
+            // A line of several cells is the header, unless a wider line with the wanted columns follows. After a
+            // blank line, either of the two suffices.
             let has_header = failure.0 > 1;
             let fail =
                 |failure, width, why| Some(Err(if has_header { failure } else { (width, why) }));
@@ -229,7 +236,7 @@ impl Header {
             let width = names.iter().filter(|name| !name.is_empty()).count();
             match (Table::new(row, names, separators, columns, line), &failure) {
                 (Ok(_), (most, HeaderError::Missing { line: title, .. }))
-                    if has_header && width <= *most =>
+                    if has_header && width <= *most && !follows_blank =>
                 {
                     return Some(Err((*most, HeaderError::Title { line: *title, header: line })));
                 }
@@ -241,10 +248,12 @@ impl Header {
                 (Err(twice @ HeaderError::Duplicate { .. }), _) => {
                     return fail(failure, width, twice);
                 }
-                (Err(missing), _) if !has_header && width > failure.0 => failure = (width, missing),
+                (Err(missing), _) if (!has_header || follows_blank) && width > failure.0 => {
+                    failure = (width, missing)
+                }
                 (Err(_), _) => {}
             }
-            (begins, line) = (ends, next_line);
+            (begins, line, follows_blank) = (ends, next_line, width == 0);
         }
         Some(Err(failure))
     }
@@ -329,6 +338,24 @@ impl Table {
         })
     }
 
+    /// Counts the cells before they are stored, because a bad line can have millions. No header has that many.
+    fn check_width(&self, line: &[u8]) -> Result<(), RowError> {
+        if line.len() <= HEAD_BYTES {
+            return Ok(());
+        }
+        let mut cell = Cell::Begins;
+        let ends_cell = |byte: &&u8| {
+            cell = cell.after(**byte, self.separators);
+            cell == Cell::Begins && **byte == self.separator()
+        };
+        match 1 + line.iter().filter(ends_cell).count() {
+            found if found > HEAD_BYTES => {
+                Err(RowError::Cells { found, columns: self.names.len() })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Parses a row. Returns `None` if all cells are blank; quoted spaces are not blank. `ends_in_cr`: the
     /// line ended in CR LF, and the header did not.
     pub(super) fn read(
@@ -338,6 +365,7 @@ impl Table {
         value_type: ValueType,
     ) -> Result<Option<Row>, RowError> {
         super::text(line, RowFormat::Csv)?;
+        self.check_width(line)?;
         let cells = cells(line, self.separators)?;
         let is_quoted = line.contains(&b'"');
         let is_blank = |cell: &[u8]| cell.is_empty() || !is_quoted && cell.trim_ascii().is_empty();

@@ -84,8 +84,10 @@ fn csv_rejects_invalid_utf8() {
 }
 
 #[test]
-fn a_key_of_spaces_is_not_a_blank_row() {
-    for (key, value) in [(&b" "[..], &b""[..]), (b" ", b" "), (b"\t", b"")] {
+fn no_row_is_read_back_as_a_blank_line_or_a_header() {
+    for (key, value) in
+        [(&b" "[..], &b""[..]), (b" ", b" "), (b"\t", b""), (b"key", b"value"), (b"Value", b"KEY")]
+    {
         for format in FORMATS {
             let value = Value::Register(Bytes::from_static(value));
             let file = file(format, key, &value).unwrap();

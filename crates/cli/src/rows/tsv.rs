@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::table::{HEADER_SEARCH_LINES, HeaderError};
 use super::{Cells, EXPIRES_AT, RowError, RowFormat, RowWarning, Value, ValueType};
 use crate::text::one_line;
 
@@ -10,13 +11,14 @@ use crate::text::one_line;
 const MARK: char = '\u{feff}';
 
 pub(super) fn write(key: &[u8], value: &[u8], expiry: Option<&str>, to: &mut Vec<u8>) {
-    let key = one_line(key);
-    match key.strip_prefix(MARK) {
-        Some(rest) => to.extend([br"\xef\xbb\xbf", rest.as_bytes()].concat()),
-        None => to.extend_from_slice(key.as_bytes()),
-    }
+    let (key, value) = (one_line(key), one_line(value));
+    // A reader would skip the mark or the row.
+    let is_misread = key.starts_with(MARK) || are_names([&*key, &*value].into_iter());
+    let (escaped, plain) = key.split_at(if is_misread { key.ceil_char_boundary(1) } else { 0 });
+    escaped.bytes().for_each(|byte| to.extend(format!("\\x{byte:02x}").bytes()));
+    to.extend_from_slice(plain.as_bytes());
     to.push(b'\t');
-    to.extend_from_slice(one_line(value).as_bytes());
+    to.extend_from_slice(value.as_bytes());
     if let Some(expiry) = expiry {
         to.extend_from_slice(format!("\t{EXPIRES_AT}={expiry}").as_bytes());
     }
@@ -42,12 +44,53 @@ pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<Cells, RowError
     Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?, expiry))
 }
 
+/// Whether the cells of a line include the column names `key` and `value`, as people type them.
+fn are_names<'a>(cells: impl Iterator<Item = &'a str> + Clone) -> bool {
+    let name = |cell: &'a str| cell.trim_matches([' ', '"', '\r']);
+    ["key", "value"]
+        .iter()
+        .all(|wanted| cells.clone().any(|it| name(it).eq_ignore_ascii_case(wanted)))
+}
+
+/// Whether a line is a header with other spellings or columns than the row `key`, `value` of an export of 0.6.0.
+pub(super) fn is_header(line: &[u8]) -> bool {
+    !may_be_header(line) && std::str::from_utf8(line).is_ok_and(|it| are_names(it.split('\t')))
+}
+
+/// Whether a line is either a header or that row.
+fn may_be_header(line: &[u8]) -> bool {
+    let rest = line.strip_prefix(b"key\tvalue");
+    rest.is_some_and(|rest| matches!(rest, b"" | b"\r") || rest.starts_with(b"\texpires_at="))
+}
+
+/// Whether a file is a table: the first line with several cells is a header. `None` if that needs more input.
+pub(super) fn has_header(
+    head: &[u8],
+    is_all: bool,
+    line_end: u8,
+) -> Option<Result<bool, HeaderError>> {
+    for line in head.split_inclusive(|byte| *byte == line_end).take(HEADER_SEARCH_LINES) {
+        let line = line.strip_suffix(&[line_end]).or(is_all.then_some(line))?;
+        let mut cells = line.split(|byte| *byte == b'\t').filter(|it| !it.trim_ascii().is_empty());
+        if cells.nth(1).is_some() {
+            let is_unclear = may_be_header(line);
+            return Some(if is_unclear {
+                Err(HeaderError::RowOrHeader)
+            } else {
+                Ok(is_header(line))
+            });
+        }
+    }
+    let lines = head.iter().filter(|byte| **byte == line_end).count();
+    (is_all || lines >= HEADER_SEARCH_LINES).then_some(Ok(false))
+}
+
 /// The warning for a line that looks like a mistake.
 pub(super) fn warning(line: &[u8]) -> Option<RowWarning> {
     let line = line.trim_ascii_end();
     let is_quoted =
         |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");
-    if line.eq_ignore_ascii_case(b"key\tvalue") {
+    if may_be_header(line) {
         return Some(RowWarning::Header);
     }
     line.split(|byte| *byte == b'\t').all(is_quoted).then_some(RowWarning::Quoted)

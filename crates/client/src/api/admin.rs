@@ -178,8 +178,8 @@ impl Admin {
         reply.await.map(drop)
     }
 
-    /// Splits the range that holds `key`, so that a range starts at `key`. Safe to repeat. Ranges never
-    /// merge.
+    /// Splits the range that holds `key`, so that a range starts at `key`. No automatic merge removes that
+    /// bound. Safe to repeat.
     pub async fn split_range(
         &self,
         keyspace: &str,
@@ -189,6 +189,28 @@ impl Admin {
             v1::SplitRangeRequest { keyspace: keyspace.into(), key: key.as_ref().to_vec().into() };
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.split_range(request).await })
+        });
+        reply.await
+    }
+
+    /// Merges the small ranges of a keyspace, or one range with the next. It works for a few seconds: repeat it while the
+    /// reply has `has_more`.
+    pub async fn merge_ranges(
+        &self,
+        request: v1::MergeRangesRequest,
+    ) -> Result<v1::MergeRangesReply> {
+        let timeout = self.client.inner.timeout.max(WAIT_DEFAULT + WAIT_MARGIN);
+        let reply = self.send(Repeat::Safe, timeout, request, |mut admin, request| {
+            Box::pin(async move { admin.merge_ranges(request).await })
+        });
+        reply.await
+    }
+
+    /// Starts to erase deleted data from all stores, and returns at once. With `status_only`, it only reports the progress.
+    pub async fn purge(&self, request: v1::PurgeRequest) -> Result<v1::PurgeReply> {
+        let timeout = self.client.inner.timeout;
+        let reply = self.send(Repeat::Safe, timeout, request, |mut admin, request| {
+            Box::pin(async move { admin.purge(request).await })
         });
         reply.await
     }
@@ -434,6 +456,27 @@ impl Admin {
             Box::pin(async move { admin.audit(request).await })
         });
         reply.await.map_err(IntoRead::into_read)
+    }
+
+    /// Audits a range that [`Admin::ranges`] has listed. If it has merged since, audits the range that now has its first key.
+    pub async fn audit_listed(
+        &self,
+        listed: &v1::RangeStatus,
+        wait: Option<Duration>,
+    ) -> Result<v1::AuditReply> {
+        let mut range = listed.range_id;
+        loop {
+            let found = self.audit(RangeId(range), wait).await;
+            if !found.as_ref().is_err_and(|error| error.reason == Reason::ArgumentInvalid) {
+                return found;
+            }
+            let ranges = self.ranges(&listed.keyspace).await?.into_iter();
+            let current = ranges.filter(|current| current.start <= listed.start);
+            match current.max_by(|one, other| one.start.cmp(&other.start)) {
+                Some(current) if current.range_id != range => range = current.range_id,
+                _ => return found,
+            }
+        }
     }
 
     /// Seals an origin: `node` stops accepting local (causal and eventual) writes for `range`.

@@ -26,6 +26,7 @@ impl Keyspace {
     pub async fn edit(&self, key: impl AsRef<[u8]>, edit: Edit) -> Result<Answer<Edited>> {
         let wire = edit.into_wire(checked_key(key)?);
         let operation = |_: &_| Wire::Edit(wire.clone());
+        self.check_sets_expiry(false)?;
         let call = Call {
             write: true,
             ttl_ms: self.ttl_ms()?,

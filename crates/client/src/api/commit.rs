@@ -119,7 +119,7 @@ impl Commit {
     }
 
     fn add_part(&mut self, keyspace: &Keyspace, part: Transaction) -> Result<()> {
-        let (part, ttl_ms) = (part.into_wire()?, keyspace.ttl_ms()?);
+        let (part, ttl_ms) = (part.into_wire(keyspace)?, keyspace.ttl_ms()?);
         if !self.clients.iter().any(|client| client.shares_cluster(keyspace.client())) {
             self.clients.push(keyspace.client().clone());
         }

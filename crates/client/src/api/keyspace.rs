@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
@@ -62,6 +63,7 @@ pub(crate) struct Options {
     pub(crate) pin: Option<Arc<OnceLock<KeyspaceId>>>,
     /// `None`: the keyspace's default TTL, if it has one.
     ttl: Option<Duration>,
+    pub(crate) keeps_expiry: bool,
     pub(crate) cache: Option<Arc<Cache>>,
     /// Whether the conditions of a write check the strict reads of the same call.
     pub(crate) checks_reads: bool,
@@ -112,6 +114,7 @@ impl Keyspace {
             ack_replicas: 0,
             pin: None,
             ttl: None,
+            keeps_expiry: false,
             cache: None,
             checks_reads: false,
             may_be_stale: false,
@@ -170,6 +173,21 @@ impl Keyspace {
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
+        self
+    }
+
+    /// Makes this handle's puts, compare-and-sets and updates of registers keep the expiry of a key that exists, also in
+    /// transactions. A TTL then applies only to a key that they create. They go through the Raft log, like conditional
+    /// writes. Any other write of such a handle fails if it has a TTL.
+    ///
+    /// ```no_run
+    /// # async fn example(carts: latitude_client::Keyspace) -> latitude_client::Result<()> {
+    /// carts.keeping_expiry().put("7", "milk, tea").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn keeping_expiry(mut self) -> Self {
+        self.options.keeps_expiry = true;
         self
     }
 
@@ -237,7 +255,7 @@ impl Keyspace {
     ///
     /// The level's own minimum always applies: one replica at causal and eventual, a quorum at strict and
     /// sequential. If too few replicas have the write at the deadline, it fails with
-    /// [`latitude_types::Outcome::Unknown`], although it has taken effect.
+    /// [an unknown outcome](Error::may_have_applied), although it has taken effect.
     #[must_use]
     pub fn with_ack_replicas(mut self, replicas: u32) -> Self {
         self.options.ack_replicas = replicas;
@@ -342,6 +360,15 @@ impl Keyspace {
         let options = Options { pin: None, ttl: None, cache: None, ..self.options.clone() };
         let handle = Self { client: self.client.clone(), name: name.into(), options };
         handle.with_level(Level::Strict).with_accept([]).without_max_staleness()
+    }
+
+    /// The range of a key, if its route is cached and this handle writes only through the log.
+    #[doc(hidden)]
+    pub fn range_of_log_write(&self, key: &Bytes) -> Option<latitude_types::RangeId> {
+        let target = crate::net::routes::Target::At(key.clone());
+        let route = self.client.inner.routes.lock().find(&self.name, &target)?;
+        let level = self.options.level.or(route.default_level)?;
+        (level.writes_through_log() && self.options.accept.is_empty()).then_some(route.range)
     }
 
     /// The name, with `default` in place of an empty one.
@@ -454,6 +481,22 @@ impl Keyspace {
         self.options.ttl.map(ttl_ms).transpose()
     }
 
+    /// For a write whose TTL always sets the expiry: fails if it has one, although the handle promises to keep the expiry.
+    pub(crate) fn check_sets_expiry(&self, has_own_ttl: bool) -> Result<()> {
+        if self.options.keeps_expiry && (has_own_ttl || self.options.ttl.is_some()) {
+            let message = "only a put or a compare-and-set can keep the expiry and have a TTL: send other writes \
+                           without the TTL, or without keeping the expiry";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
+        Ok(())
+    }
+
+    /// The handle for a put that creates its key, so that it has no expiry to keep.
+    pub(crate) fn for_new_key(mut self) -> Self {
+        self.options.keeps_expiry = false;
+        self
+    }
+
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Answer<Outcome>> {
         if let Operation::Get { .. } = operation
             && let Some(hit) = self.get_cached(operation.key()?)
@@ -461,10 +504,16 @@ impl Keyspace {
             return Ok(hit.map(|state| Outcome::of_held(state.held)));
         }
         let wire = operation.to_wire();
+        let wire = if self.options.keeps_expiry { wire.keeping_expiry() } else { wire };
+        let keeps_expiry =
+            matches!(wire, Wire::PutKeepingExpiry(_) | Wire::CompareAndSetKeepingExpiry(_));
+        if operation.takes_ttl() && !keeps_expiry {
+            self.check_sets_expiry(false)?;
+        }
         let wire = |_: &_| wire.clone();
         let call = Call {
             write: operation.is_write(),
-            conditional: operation.is_conditional(),
+            conditional: operation.is_conditional() || keeps_expiry,
             ttl_ms: if operation.takes_ttl() { self.ttl_ms()? } else { None },
             ..Call::read(operation.name(), self, operation.key()?, &wire)
         };

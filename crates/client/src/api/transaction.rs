@@ -181,13 +181,24 @@ impl Transaction {
         self
     }
 
-    pub(super) fn into_wire(self) -> Result<v1::Transact> {
+    /// The message for a transaction on this handle.
+    pub(super) fn into_wire(mut self, keyspace: &Keyspace) -> Result<v1::Transact> {
+        use v1::transact_write::Operation as Write;
+        for write in self.wire.writes.iter_mut().filter(|_| keyspace.options().keeps_expiry) {
+            match &mut write.operation {
+                Some(Write::Put(put)) => {
+                    write.operation = Some(Write::PutKeepingExpiry(std::mem::take(put)));
+                }
+                Some(Write::Delete(_)) => {}
+                _ => keyspace.check_sets_expiry(write.ttl_ms.is_some())?,
+            }
+        }
         self.invalid.map_or(Ok(self.wire), Err)
     }
 
     /// Returns the first key and the message of a transaction on one group.
-    fn checked(mut self) -> Result<(Bytes, v1::Transact)> {
-        let (first_key, wire) = (self.first_key.take(), self.into_wire()?);
+    fn checked(mut self, keyspace: &Keyspace) -> Result<(Bytes, v1::Transact)> {
+        let (first_key, wire) = (self.first_key.take(), self.into_wire(keyspace)?);
         if wire.writes.iter().any(has_bounds) {
             let message = "`transact` cannot contain the operation add_within: use `commit`";
             return Err(Error::new(Reason::ArgumentInvalid, message));
@@ -269,7 +280,7 @@ impl Keyspace {
         &self,
         transaction: Transaction,
     ) -> Result<Answer<(TransactOutcome, Vec<bool>)>> {
-        let (key, wire) = transaction.checked()?;
+        let (key, wire) = transaction.checked(self)?;
         let transact = |_: &_| Wire::Transact(wire.clone());
         let call = Call {
             ttl_ms: self.ttl_ms()?,

@@ -62,6 +62,9 @@ impl Keyspace {
 
     /// Adds to a counter; `amount` may be negative.
     ///
+    /// It also adds to a register that holds a decimal integer or is absent. That goes through the Raft log, and keeps the
+    /// key's expiry unless the handle has a TTL.
+    ///
     /// ```no_run
     /// # async fn example(client: latitude_client::Client) -> latitude_client::Result<()> {
     /// let likes = client.keyspace("likes");

@@ -19,10 +19,10 @@ use latitude_types::{Error, KeySpan, Reason, Result};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::builder::WatchBuilder;
-pub use self::event::{Changes, Event};
+pub use self::event::{ChangeDetail, Changes, Event};
 pub(crate) use self::position::Cursor;
 pub use self::position::Position;
-use self::reader::{Reader, Update};
+use self::reader::{Options, Reader, Update};
 use crate::api::client::IntoRead;
 use crate::api::keyspace::Keyspace;
 use crate::model::session::Sent;
@@ -33,7 +33,7 @@ use crate::model::session::Sent;
 /// reachable, it keeps trying and reports its whole span as [stalled](Changes::stalled).
 ///
 /// A watch buffers about 4 MiB of unread events. Then it pauses, and resumes when you have read them. It may
-/// then report only the newest state of each key.
+/// then report only the newest state of each key, unless it asks for [every change](WatchBuilder::every_change).
 #[derive(Debug)]
 pub struct Watch {
     keyspace: Keyspace,
@@ -51,14 +51,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    fn start(
-        keyspace: Keyspace,
-        span: KeySpan,
-        cursor: Cursor,
-        initial: bool,
-        passes_stuck: bool,
-    ) -> Self {
-        let reader = Reader::start(keyspace.clone(), span, cursor.clone(), initial, passes_stuck);
+    fn start(keyspace: Keyspace, span: KeySpan, cursor: Cursor, options: Options) -> Self {
+        let reader = Reader::start(keyspace.clone(), span, cursor.clone(), options);
         let (held, status) = (VecDeque::new(), Changes::default());
         let first_token = Token::decode(&cursor.token).ok();
         Self { keyspace, reader, held, cursor, first_token, status, ended: None }
@@ -151,7 +145,8 @@ impl Watch {
                 received => received?,
             };
             let is_last = if begins_now { update.changes.caught_up } else { update.step.is_some() };
-            if is_last && !begins_now {
+            // A frame with only a position is no result, and a start in the past needs that position at once.
+            if is_last && !begins_now && update.changes != Changes::default() {
                 self.held.push_back(update);
             } else {
                 self.accept(update);

@@ -66,14 +66,14 @@ pub enum Operation {
         /// The [`Siblings::context`](crate::Siblings::context) returned by the read.
         context: Bytes,
     },
-    /// Counters: adds an amount.
+    /// Counters, and registers that hold an integer: adds an amount.
     Add {
         /// The key.
         key: Bytes,
         /// The amount to add. It may be negative.
         amount: i64,
     },
-    /// Counters: adds an amount if the new sum is within the bounds.
+    /// Counters, and registers that hold an integer: adds an amount if the new sum is within the bounds.
     AddWithin {
         /// The key.
         key: Bytes,
@@ -166,7 +166,7 @@ impl Operation {
         Self::DeleteSiblings { key: copied(key), context }
     }
 
-    /// Adds to a counter.
+    /// Adds to a counter, or to the integer in a register.
     pub fn add(key: impl AsRef<[u8]>, amount: i64) -> Self {
         Self::Add { key: copied(key), amount }
     }
@@ -287,8 +287,8 @@ impl Operation {
         )
     }
 
-    /// Whether the operation goes through the log at every level. So does the delete of a counter, but only
-    /// the server knows the value type, and it redirects the client to the leader.
+    /// Whether the operation goes through the log at every level. So do the delete of a counter and an add to a
+    /// register, but only the server knows the value type, and it redirects the client to the leader.
     pub(crate) fn is_conditional(&self) -> bool {
         match self {
             Self::CompareAndSet { .. } | Self::AddWithin { .. } | Self::Reset { .. } => true,
@@ -326,10 +326,10 @@ impl Operation {
             Self::PutSibling { key, value, context } => Wire::Put(v1::Put { key, value, context }),
             Self::DeleteSiblings { key, context } => Wire::Delete(v1::Delete { key, context }),
             Self::Add { key, amount } => {
-                Wire::CounterAdd(v1::CounterAdd { key, amount, least: None, most: None })
+                Wire::CounterAdd(v1::CounterAdd { key, amount, ..Default::default() })
             }
             Self::AddWithin { key, amount, least, most } => {
-                Wire::CounterAdd(v1::CounterAdd { key, amount, least, most })
+                Wire::CounterAdd(v1::CounterAdd { key, amount, least, most, must_exist: false })
             }
             Self::Reset { key } => Wire::CounterReset(v1::CounterReset { key }),
             Self::SetAdd { key, element } => Wire::SetAdd(v1::SetAdd { key, element }),

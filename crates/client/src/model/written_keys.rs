@@ -30,8 +30,15 @@ impl WrittenKeys {
     pub(crate) fn add(&mut self, keyspace: &str, key: &[u8]) {
         self.insert(&address(keyspace, key));
         while self.bytes > RECORD_BYTES_MAX {
-            self.shorten();
+            // Cutting a quarter off the longest entries merges neighbours.
+            self.shorten(self.prefixes.iter().map(Vec::len).max().unwrap_or(0) * 3 / 4);
         }
+    }
+
+    /// Adds all keys with a prefix.
+    pub(crate) fn add_prefix(&mut self, keyspace: &str, prefix: &[u8]) {
+        self.shorten(self.len_max.min(address(keyspace, prefix).len()));
+        self.add(keyspace, prefix);
     }
 
     pub(crate) fn has_key(&self, keyspace: &str, key: &[u8]) -> bool {
@@ -59,10 +66,9 @@ impl WrittenKeys {
         }
     }
 
-    /// Cuts a quarter off the longest entries, which merges neighbours.
-    fn shorten(&mut self) {
+    fn shorten(&mut self, len_max: usize) {
         let longer = std::mem::take(&mut self.prefixes);
-        self.len_max = longer.iter().map(Vec::len).max().unwrap_or(0) * 3 / 4;
+        self.len_max = len_max;
         self.bytes = 0;
         for prefix in &longer {
             self.insert(prefix);
@@ -116,6 +122,16 @@ mod tests {
         assert!(!written.has_key_in("b", &span("", Some("k"))));
         assert!(!written.has_key_in("b", &span("k\0", None)));
         assert!(!written.has_key_in("a", &KeySpan::all()));
+    }
+
+    #[test]
+    fn a_prefix_stands_for_all_its_keys() {
+        let mut written = WrittenKeys::new();
+        written.add("b", b"earlier");
+        written.add_prefix("b", b"k/");
+        assert!(written.has_key("b", b"k/1") && written.has_key("b", b"earlier"));
+        assert!(written.has_key_in("b", &span("k/5", Some("k/6"))));
+        assert!(!written.has_key("b", b"l/1") && !written.has_key("a", b"k/1"));
     }
 
     #[test]

@@ -43,6 +43,7 @@ pub struct Consumer {
     label: String,
     from_start: bool,
     rescans: bool,
+    every_change: bool,
     until_idle: bool,
     batch_size: usize,
     handler_timeout: Duration,
@@ -52,7 +53,7 @@ pub struct Consumer {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Batch {
-    /// The events. A key and its `changed` identify an event.
+    /// The events. A key and its `changed` identify an event, with [`Consumer::every_change`] together with its `index`.
     pub events: Vec<Event>,
     /// The fence of the runner's lock. It is higher for each new runner.
     pub fence: u64,
@@ -129,6 +130,7 @@ impl Keyspace {
             label: format!("process {}", std::process::id()),
             from_start: false,
             rescans: false,
+            every_change: false,
             until_idle: false,
             batch_size: 100,
             handler_timeout: Duration::from_secs(30),
@@ -142,8 +144,14 @@ impl Consumer {
         Self { from_start: true, ..self }
     }
 
+    /// Delivers [every change](crate::WatchBuilder::every_change) with its old value, instead of the newest state of each key.
+    /// The consumer stores this option, so it also holds for later runners.
+    pub fn every_change(self) -> Self {
+        Self { every_change: true, ..self }
+    }
+
     /// Delivers an [`Event::Reset`] and the existing keys if the consumer was away for longer than the cluster
-    /// keeps its deletions, and after a restore or a recovery. By default it then stops with an error.
+    /// keeps its deletions or changes, and after a restore or a recovery. By default it then stops with an error.
     pub fn rescan_on_reset(self) -> Self {
         Self { rescans: true, ..self }
     }

@@ -300,12 +300,12 @@ impl Tx {
         self.write(keyspace, Operation::delete(key));
     }
 
-    /// Adds to a counter.
+    /// Adds to a counter, or to the integer in a register. The transaction cannot read the key afterwards.
     pub fn add(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>, amount: i64) {
         self.write(keyspace, Operation::add(key, amount));
     }
 
-    /// Adds to a counter. The transaction fails with [`Reason::OutOfBounds`] unless the new sum is between `least` and
+    /// Like [`Tx::add`]. The transaction fails with [`Reason::OutOfBounds`] unless the new sum is between `least` and
     /// `most`, inclusive.
     pub fn add_within(
         &self,
@@ -472,12 +472,21 @@ impl Buffer {
         }
     }
 
-    fn insert(&mut self, key: &[u8], write: Write) {
+    fn insert(&mut self, key: &[u8], mut write: Write) {
         if let Err(error) = self.check_open() {
             log_once(error.message);
             return;
         }
         let (address, replaces) = (Address::new(&write.keyspace, key), write.register.is_some());
+        // A put that keeps the expiry keeps that of the transaction's own earlier write.
+        if let Some(earlier) = self.writes.get(&address)
+            && write.keyspace.options().keeps_expiry
+        {
+            write.keyspace = match earlier.register {
+                Some(TypedValue::Register(Some(_))) => earlier.keyspace.clone(),
+                _ => write.keyspace.for_new_key(),
+            };
+        }
         let earlier = self.writes.insert(address.clone(), write);
         if earlier.is_some_and(|earlier| !replaces || earlier.register.is_none()) {
             self.written_twice = Some(address);
@@ -583,7 +592,7 @@ impl Address {
 
     fn read_after_write(&self) -> Error {
         let message = format!(
-            "the transaction reads {self} after writing it, which only registers allow: read it first"
+            "the transaction reads {self} after writing it, which only the put or delete of a register allows: read it first"
         );
         Error::new(Reason::ArgumentInvalid, message)
     }

@@ -18,7 +18,8 @@ impl Keyspace {
     /// that does not exist.
     ///
     /// It reads and writes at level strict. After a concurrent write, it calls `change` again with the new value,
-    /// until the handle's timeout. The key gets the TTL of the handle, as with [`Keyspace::put`].
+    /// until the handle's timeout. The key gets the TTL of the handle, unless the handle
+    /// [keeps its expiry](Keyspace::keeping_expiry).
     ///
     /// ```no_run
     /// # async fn example(notes: latitude_client::Keyspace) -> latitude_client::Result<()> {

@@ -251,6 +251,22 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::ListMovesReply::default()))
     }
 
+    async fn merge_ranges(
+        &self,
+        _: Request<v1::MergeRangesRequest>,
+    ) -> Result<Response<v1::MergeRangesReply>, Status> {
+        self.record("merge_ranges")?;
+        Ok(Response::new(v1::MergeRangesReply::default()))
+    }
+
+    async fn purge(
+        &self,
+        _: Request<v1::PurgeRequest>,
+    ) -> Result<Response<v1::PurgeReply>, Status> {
+        self.record("purge")?;
+        Ok(Response::new(v1::PurgeReply::default()))
+    }
+
     async fn split_range(
         &self,
         _: Request<v1::SplitRangeRequest>,

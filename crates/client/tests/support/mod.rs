@@ -323,11 +323,12 @@ impl State {
         // As far as routing goes, a reverse scan is at the key below its end.
         let range = match &operation {
             Operation::Get(get) => self.range_of(&get.key),
-            Operation::Put(put) => self.range_of(&put.key),
+            Operation::Put(put) | Operation::PutKeepingExpiry(put) => self.range_of(&put.key),
             Operation::GetMany(many) => self.range_of(&many.keys[0]),
             Operation::Transact(_)
             | Operation::Commit(_)
             | Operation::Join(_)
+            | Operation::DeletePrefix(_)
             | Operation::Query(_) => self.range_of(&Bytes::new()),
             Operation::Touch(touch) => self.range_of(&touch.key),
             Operation::Persist(persist) => self.range_of(&persist.key),
@@ -337,7 +338,9 @@ impl State {
             Operation::RenewLock(renew) => self.range_of(&renew.key),
             Operation::Unlock(unlock) => self.range_of(&unlock.key),
             Operation::Delete(delete) => self.range_of(&delete.key),
-            Operation::CompareAndSet(cas) => self.range_of(&cas.key),
+            Operation::CompareAndSet(cas) | Operation::CompareAndSetKeepingExpiry(cas) => {
+                self.range_of(&cas.key)
+            }
             Operation::Scan(scan) if scan.reverse => {
                 let starts = self.ranges.iter().map(|range| range.start.as_bytes());
                 let below =

@@ -1,7 +1,7 @@
 //! Shares the change buffers of a node's replicas between their state machines and the watches.
 //!
 //! ```text
-//!   watch ── follow ─▶ lease of ten ticks ─▶ apply records its changes ─▶ buffer ─▶ waiters of those keys wake
+//!   watch ── follow ─▶ lease of 60 ticks ─▶ apply records its changes ─▶ buffer ─▶ waiters of those keys wake
 //! ```
 //!
 //! A replica without a lease records nothing. Its buffer is empty, and begins at its last entry.
@@ -17,8 +17,10 @@ use latitude_types::{Key, KeySpan, RangeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A replica records changes for this many calls of [`ChangeBuffers::tick`] after its last use.
+/// A replica records changes for this many calls of [`ChangeBuffers::tick`] after its last use by a read.
 const LEASE_TICKS: u8 = 10;
+/// The same after a watch. It is the age limit of a buffer, and outlasts the takeover of a consumer's standby.
+const WATCH_LEASE_TICKS: u8 = 60;
 /// The size limit of one buffer.
 const BYTES_MAX: usize = 64 << 20;
 /// Above this total, each buffer is limited to an equal share of it.
@@ -140,7 +142,7 @@ impl ChangeBuffers {
 
     /// Makes a range record its changes, even if its replica opens later.
     pub fn keep(&self, range: RangeId) {
-        self.feed(range, |feed| feed.follow(false));
+        self.feed(range, |feed| feed.lease(WATCH_LEASE_TICKS));
     }
 
     /// The ranges that watches have used on this node during their lease.
@@ -201,6 +203,29 @@ impl ChangeBuffers {
         }
     }
 
+    /// Gives a merged range the buffers of its halves, which have stopped.
+    pub(crate) fn join(&self, halves: [&RangeMeta; 2], merged: RangeId) {
+        let mut lease = 0;
+        let buffers = halves.map(|half| {
+            let (feed, last) = (self.feeds.lock().get(&half.id).cloned(), half.last_commit_ts.time);
+            let mut taken = ChangeBuffer::at(last);
+            if let Some(feed) = feed {
+                let mut state = feed.state.lock();
+                lease = lease.max(state.lease);
+                if state.buffer.to() == last {
+                    feed.edit(&mut state, |buffer| std::mem::swap(buffer, &mut taken));
+                }
+            }
+            (taken, &half.span)
+        });
+        if lease > 0 {
+            self.feed(merged, |feed| {
+                feed.lease(lease);
+                feed.edit(&mut feed.state.lock(), |buffer| *buffer = ChangeBuffer::join(buffers));
+            });
+        }
+    }
+
     /// Gives the child of a split its part of the parent's buffer, whose last entry is the split.
     pub(crate) fn split(&self, parent: &Feed, child: &RangeMeta) {
         let mut state = parent.state.lock();
@@ -209,9 +234,10 @@ impl ChangeBuffers {
         }
         let mut divided = ChangeBuffer::default();
         parent.edit(&mut state, |buffer| divided = buffer.split_off(&child.span));
+        let lease = state.lease;
         drop(state);
         self.feed(child.id, |feed| {
-            feed.follow(false);
+            feed.lease(lease);
             let mut state = feed.state.lock();
             if state.buffer.to() <= divided.to() {
                 feed.edit(&mut state, |buffer| *buffer = divided);
@@ -221,19 +247,21 @@ impl ChangeBuffers {
 }
 
 impl Feed {
-    /// Makes the replica record its changes for the next ten ticks.
+    /// Makes the replica record its changes, for a watch or for a read.
     pub fn follow(&self, is_watch: bool) {
+        self.lease(if is_watch { WATCH_LEASE_TICKS } else { LEASE_TICKS });
+        if is_watch && std::mem::replace(&mut self.state.lock().watched, LEASE_TICKS) == 0 {
+            self.totals.followed.notify_one();
+        }
+    }
+
+    fn lease(&self, ticks: u8) {
         let mut state = self.state.lock();
         if state.lease == 0 {
             self.totals.leases.fetch_add(1, Ordering::Relaxed);
-        }
-        if state.lease == 0 || is_watch && state.watched == 0 {
             self.totals.followed.notify_one();
         }
-        state.lease = LEASE_TICKS;
-        if is_watch {
-            state.watched = LEASE_TICKS;
-        }
+        state.lease = state.lease.max(ticks);
     }
 
     /// Makes the replica keep the rows that it replaces, for the next ten ticks.

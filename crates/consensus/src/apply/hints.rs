@@ -1,13 +1,13 @@
 //! Reports new expiry hints to the node's task that finds due keys, so that it reads the store only when needed.
 //!
 //! Apply writes a hint for each new expiry. A snapshot has no hints, so its installation records the keys that
-//! must be scanned for them.
+//! must be scanned for them. The index rows of kept changes are written in the same way.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_range::RangeMeta;
-use latitude_storage::{Batch, Column, Engine, key};
+use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{KeySpan, KeyspaceId, Timestamp};
 use parking_lot::Mutex;
 
@@ -90,14 +90,24 @@ impl Hints {
     }
 
     /// Reads the records of keys without hints.
-    pub fn unhinted(engine: &dyn Engine) -> io::Result<Vec<Unhinted>> {
-        let rows = engine.scan(Column::Node, key::node::all_unhinted().scan());
+    pub fn unhinted(view: &dyn View) -> io::Result<Vec<Unhinted>> {
+        let rows = view.scan(Column::Node, key::node::all_unhinted().scan());
         rows.map(|found| {
             let (row_key, row) = found.map_err(io::Error::other)?;
             let (keyspace, span, _): (_, _, Timestamp) = wire::decode(&row)?;
             Ok(Unhinted { keyspace, span, row_key: row_key.to_vec(), row: row.to_vec() })
         })
         .collect()
+    }
+
+    /// Whether some keys of a base may lack their hints. An installation replaces the rows before it records that.
+    pub fn are_missing(view: &dyn View, base: &RangeMeta) -> io::Result<bool> {
+        let installing = view.get(Column::Node, &key::node::installing(base.id));
+        let overlaps = |keys: &Unhinted| {
+            keys.keyspace == base.keyspace && keys.span.intersection(&base.span).is_some()
+        };
+        Ok(installing.map_err(io::Error::other)?.is_some()
+            || Self::unhinted(view)?.iter().any(overlaps))
     }
 
     /// Deletes a record whose keys have their hints now, unless another snapshot has replaced it.

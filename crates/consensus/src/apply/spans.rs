@@ -1,6 +1,6 @@
 //! The key spans of the bases in one store. No two of them overlap (INV-10).
 //!
-//! Spans only shrink, so only a new replica can cause an overlap. It is rejected while another base holds one
+//! Spans only shrink, and a merge replaces two bases in one batch. So only a new replica can cause an overlap. It is rejected while another base holds one
 //! of its keys.
 //!
 //! A replica can lose keys in a split without creating the child: it installs a snapshot from after the
@@ -71,6 +71,11 @@ impl Bases {
             RangeMeta::decode(&row.map_err(io::Error::other)?.1).map_err(io::Error::other)
         })
         .collect()
+    }
+
+    /// Records that the keys of a deleted base wait for another range.
+    pub fn stage_gap(base: &RangeMeta, batch: &mut Batch) {
+        stage_gap(base, batch);
     }
 
     /// Deletes the gaps for which this node expects no replica, and the rows of their keys.

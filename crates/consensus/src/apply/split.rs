@@ -1,4 +1,4 @@
-//! The Raft group of a range that a split creates.
+//! The Raft group of a range that a split or a merge creates.
 //!
 //! Every member of the parent writes the same initial rows, in the batch that applies the split. A member
 //! that misses that entry receives its replica from another member.

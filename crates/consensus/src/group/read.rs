@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use latitude_probe::Mark;
+use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::View;
 use latitude_types::{CommitTimestamp, Key, NodeId, ReplicaId, Timestamp};
 use openraft::LinearizerOption;
@@ -60,7 +60,9 @@ impl Group {
         };
         // Check the lease after reading the index: if it is valid now, it was valid then.
         let held = self.network.acks.hold_lease(token, &leader_state.configs, age_max);
-        Ok(held.then_some(leader_state.index))
+        // The voters of a frozen range elect a leader for its keys in the merged one, whatever they have promised here.
+        let is_frozen = self.freeze().is_some() && !InjectedBug::FrozenLease.is_on();
+        Ok((held && !is_frozen).then_some(leader_state.index))
     }
 
     /// Resolves once entry `index` is applied here.

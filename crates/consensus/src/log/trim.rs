@@ -29,6 +29,8 @@ use crate::snapshot::{SnapshotStats, Step};
 
 /// The retry interval for a log that cannot be purged yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an erasure checks whether the followers have the entries.
+const FOLLOWERS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a replica checks whether a member has installed the snapshot that it needs.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -77,7 +79,22 @@ impl Group {
         let Some(wanted) = self.cut(applied) else { return Some(()) };
         let Some(unneeded) = retention.limit(wanted).await else { return Some(()) };
         let Some(upto) = self.cut(self.last_unneeded_by_followers()) else { return Some(()) };
-        let upto = upto.min(unneeded);
+        self.purge_log(upto.min(unneeded)).await
+    }
+
+    /// Purges all entries that are applied now, whatever the size of the log. It waits for the followers that respond, so
+    /// that they need no snapshot. Returns whether the entries are gone.
+    pub async fn erase_log(&self) -> bool {
+        let applied = self.progress.borrow().index;
+        let is_erased = || applied == 0 || applied < self.log.first_index();
+        while !is_erased() && self.read_by_followers(applied) < applied {
+            tokio::time::sleep(FOLLOWERS_CHECK_INTERVAL).await;
+        }
+        is_erased() || self.purge_log(applied).await.is_some() && is_erased()
+    }
+
+    /// Purges the entries up to an applied one, unless replication keeps using them. `None`: as for [`Self::trim`].
+    async fn purge_log(&self, upto: u64) -> Option<()> {
         let mut metrics = self.raft.metrics();
         self.raft.trigger().snapshot().await.ok()?;
         let has = |id: &Option<crate::types::LogId>| id.as_ref().is_some_and(|id| id.index >= upto);
@@ -105,6 +122,19 @@ impl Group {
     fn last_unneeded_by_followers(&self) -> u64 {
         let settings = &self.snapshots.settings;
         let applied = self.progress.borrow().index;
+        let (unneeded, more) = self.needs_of_recipients();
+        let read_by_all = self.read_by_followers(applied).min(unneeded);
+        let hard_max = settings.log_bytes_hard_max().min(self.shared.log_budget.hard_level());
+        let waits_for_followers = self.log.bytes() <= hard_max.saturating_add(more);
+        let upto = if waits_for_followers { read_by_all } else { applied };
+        if upto < applied {
+            Mark::LogCutWaits.hit();
+        }
+        upto
+    }
+
+    /// The last entry up to `applied` that all responsive followers have. Only a leader has followers.
+    fn read_by_followers(&self, applied: u64) -> u64 {
         let mut read_by_all = applied;
         let status = self.status();
         let metrics = self.raft.metrics();
@@ -113,15 +143,7 @@ impl Group {
                 read_by_all = read_by_all.min(matched.as_ref().map_or(0, |id| id.index));
             }
         }
-        let (unneeded, more) = self.needs_of_recipients();
-        read_by_all = read_by_all.min(unneeded);
-        let hard_max = settings.log_bytes_hard_max().min(self.shared.log_budget.hard_level());
-        let waits_for_followers = self.log.bytes() <= hard_max.saturating_add(more);
-        let upto = if waits_for_followers { read_by_all } else { applied };
-        if upto < applied {
-            Mark::LogCutWaits.hit();
-        }
-        upto
+        read_by_all
     }
 
     /// The last entry that no recipient of a snapshot needs, and the size of the largest such snapshot.

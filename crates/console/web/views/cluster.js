@@ -103,7 +103,7 @@ function nodeRow(node, isOwn) {
     ? h(`span.badge.${node.state === "up" ? "good" : "warn"}`, {}, node.state === "up" ? "Live" : "Leaving")
     : h("span.badge.bad", {}, `Unreachable for ${duration(node.silent_ms ?? 0)}`);
   const cells = [
-    isOwn || node.round_trip_us === null ? NONE : duration(node.round_trip_us / 1000),
+    isOwn || !node.live || node.round_trip_us === null ? NONE : duration(node.round_trip_us / 1000),
     isOwn ? NONE : `${node.clock_offset_ms < 0 ? "−" : "+"}${duration(Math.abs(node.clock_offset_ms))}`,
     `${report ? number(report.load.leaders) : "?"} of ${number(node.replicas)}`,
     report ? size(report.load.bytes) : NONE,

@@ -2,13 +2,15 @@
 
 /** @import { Feed } from "../api.js" */
 /** @import { Child } from "../dom.js" */
-/** @import { Read } from "../types.js" */
+/** @import { Keyspace, Read } from "../types.js" */
 import { POLL_MS, feed, now } from "../api.js";
 import { h } from "../dom.js";
 import { LEVELS, NONE, count, duration, nodeName, number, sentence } from "../format.js";
-import { argument, base64, bytesOf } from "../keys.js";
+import { abridger, argument, base64, bytesOf, spelled } from "../keys.js";
 import {
   card,
+  destination,
+  detailsLink,
   empty,
   failure,
   form,
@@ -21,6 +23,7 @@ import {
   rangeLink,
   table,
   textField,
+  valueText,
 } from "../parts.js";
 
 /** @type {Record<string, string>} */
@@ -35,27 +38,35 @@ const LIST_POLL_MS = 10_000;
 const BYTES_PER_MS = 100;
 /** A list that needs a read of many ranges is polled less often, by this much for each. */
 const READ_POLL_MS = 60;
+/** A longer key is abridged in the list. */
+const KEY_LENGTH_MAX = 100;
 
 /** @typedef {{level: string, read: Feed<Read>}} Column */
 
 /** @param {Record<string, string>} parameters */
 export function data(parameters) {
   const { keyspace = "default", prefix = "", start = "", key = "" } = parameters;
-  const keyField = textField("Key", "key", key, "Enter a key, or select one below");
-  const prefixField = textField("Prefix", "prefix", prefix, "All keys");
+  const keyField = textField("Key", "key", spelled(key), "Enter a key, or select one below");
+  const prefixField = textField("Prefix", "prefix", spelled(prefix), "All keys");
+  const known = feed("keyspaces", {}, 10_000).data?.find((of) => of.keyspace === keyspace);
   /** @type {(of: {reads: number, bytes: number}) => number} */
   const every = ({ reads, bytes }) => Math.max(LIST_POLL_MS, reads * READ_POLL_MS, bytes / BYTES_PER_MS);
   const page = feed("scan", { keyspace, prefix: base64(bytesOf(prefix)), start }, every);
   const list = loaded(page, (listed) => {
     const { rows, next, stopped_by } = listed;
-    const cells = rows.map((row) => [
-      h(
-        "a.clipped",
-        { href: href("data", { ...parameters, key: row.key }), "aria-current": row.key === key && "true" },
-        keyText(row.key),
-      ),
-      h("span.preview", {}, h("bdi.key", { dir: "ltr" }, row.value + (row.cut ? "…" : ""))),
-    ]);
+    const abridge = abridger(
+      rows.map((row) => row.key),
+      KEY_LENGTH_MAX,
+    );
+    const selected = spelled(key);
+    const cells = rows.map((row) => {
+      const address = href("data", { ...parameters, key: row.key });
+      const value = valueText(row, known?.type ?? "", "line");
+      return [
+        h("span.whole", {}, detailsLink(address, keyText(row.key, abridge), spelled(row.key) === selected)),
+        h("span.preview", {}, value.length > 0 ? h("code", {}, value) : h("i", {}, "empty")),
+      ];
+    });
     const none = next
       ? "No key in the ranges read so far."
       : prefix || start
@@ -69,8 +80,8 @@ export function data(parameters) {
         h(
           "p.pages",
           {},
-          start && h("a", { href: href("data", { ...parameters, start: "" }) }, "First"),
-          next && h("a", { href: href("data", { ...parameters, start: next }) }, "Next"),
+          start && h("a", { href: href("data", { ...parameters, start: "" }), "data-focus": "list" }, "First"),
+          next && h("a", { href: href("data", { ...parameters, start: next }), "data-focus": "list" }, "Next"),
         ),
     ];
   });
@@ -79,13 +90,19 @@ export function data(parameters) {
       "One key at four levels",
       "",
       form("data", { prefix }, "Read", keyspaceField(keyspace), keyField),
-      key && comparison(keyspace, key),
+      key &&
+        destination(
+          "details",
+          "Selected key",
+          h("h3", {}, keyText(key), " ", h("small", {}, `in ${keyspace}`)),
+          comparison(keyspace, key, known),
+        ),
     ),
     card(
       "Keys",
       "Read at the eventual level. Keys use the escapes \\\\, \\t, \\n, \\r and \\xNN.",
       form("data", { keyspace, key }, "List", prefixField),
-      list,
+      destination("list", "Listed keys", prefix && note("With the prefix ", keyText(prefix)), list),
     ),
   ];
 }
@@ -100,8 +117,9 @@ const age = (at, button) => `As of ${duration(now() - at)} ago. Press ${button} 
 /**
  * @param {string} keyspace
  * @param {string} key
+ * @param {Keyspace | undefined} known The keyspace in the node's list. Only such a name is known to need no quotes.
  */
-function comparison(keyspace, key) {
+function comparison(keyspace, key, known) {
   /** @type {(every: number) => Column[]} */
   const read = (every) =>
     LEVELS.map((level) => ({ level, read: feed("get", { keyspace, key: base64(bytesOf(key)), level }, every) }));
@@ -113,8 +131,6 @@ function comparison(keyspace, key) {
   const error = columns[0]?.read.error;
   if (error && columns.every(({ read }) => read.error?.message === error.message)) return failure(error);
   const strongest = columns.find((column) => valueOf(column) !== undefined);
-  // Only a name from the node's list is known to need no quotes.
-  const known = feed("keyspaces", {}, 10_000).data?.find((of) => of.keyspace === keyspace);
   return h(
     "div",
     {},
@@ -127,7 +143,7 @@ function comparison(keyspace, key) {
     h(
       "div.levels",
       {},
-      columns.map((column) => levelColumn(column, strongest)),
+      columns.map((column) => levelColumn(column, strongest, known?.type ?? "")),
     ),
     note("Proof: why the replica could answer. Unfolded: local writes in the answer that are not in the Raft log yet."),
     known?.type === "register" &&
@@ -164,8 +180,9 @@ function agreement(columns) {
 /**
  * @param {Column} column
  * @param {Column | undefined} strongest The strongest level whose read succeeded.
+ * @param {string} type
  */
-function levelColumn(column, strongest) {
+function levelColumn(column, strongest, type) {
   const { level, read } = column;
   const differs = strongest && valueOf(column) !== undefined && valueOf(column) !== valueOf(strongest);
   return h(
@@ -179,12 +196,17 @@ function levelColumn(column, strongest) {
     ),
     note(MEANINGS[level]),
     // An old value would look like the answer of this level.
-    read.error ? failure(read.error) : loaded(read, answer),
+    read.error ? failure(read.error) : loaded(read, (got) => answer(got, type)),
   );
 }
 
-/** @param {Read} read */
-function answer({ found, value, cut, version, ttl_ms, receipt }) {
+/**
+ * @param {Read} read
+ * @param {string} type
+ */
+function answer(read, type) {
+  const { found, cut, version, ttl_ms, receipt } = read;
+  const value = valueText(read, type, "block");
   const staleness = receipt.staleness_ms ?? undefined;
   /** @type {[string, Child][]} */
   const fields = [
@@ -199,7 +221,9 @@ function answer({ found, value, cut, version, ttl_ms, receipt }) {
   ];
   if (ttl_ms !== null) fields.push(["Expires in", duration(ttl_ms)]);
   return [
-    found && value ? h("pre.value", { tabindex: 0 }, value) : h("p.value.old", {}, found ? "empty" : "not found"),
+    found && value.length > 0
+      ? h("pre.value", { tabindex: 0 }, value)
+      : h("p.value.old", {}, found ? "empty" : "not found"),
     cut && note("This is the start of the value. For all of it, use ", h("code", {}, "latitude get"), "."),
     h(
       "dl",

@@ -7,8 +7,11 @@ import { SHADES, heatStrip } from "../charts.js";
 import { h } from "../dom.js";
 import { clock, count, number, rate } from "../format.js";
 import { samples, timeAxis } from "../history.js";
+import { abridger, spelled } from "../keys.js";
 import {
   card,
+  destination,
+  detailsLink,
   empty,
   form,
   href,
@@ -24,6 +27,8 @@ import {
 
 /** With more ranges than this, adjacent ones share a row. */
 const ROWS_MAX = 40;
+/** A longer key is abridged. */
+const KEY_LENGTH_MAX = 40;
 /** @type {Record<string, string>} */
 const HEATS = { HEAT_DIVISIBLE: "a split would help", HEAT_ONE_KEY: "one hot key", HEAT_MOVING: "appends" };
 
@@ -47,7 +52,7 @@ export function load({ keyspace = "", first = "", length = "" }) {
         start >= 0 &&
         note(
           `${count(shown.length, "range")} of ${number(wanted.length)}. `,
-          h("a", { href: href("load", { keyspace }) }, "Show all"),
+          h("a", { href: href("load", { keyspace }), "data-focus": "list" }, "Show all"),
         );
       return [back, shown.length > 0 ? heatMap(shown) : empty("This keyspace does not exist. Choose another.")];
     }),
@@ -62,7 +67,7 @@ export function load({ keyspace = "", first = "", length = "" }) {
       "Heat map",
       "Requests per second for each range, in key order, since this page was opened.",
       form("load", {}, "Show", keyspaceField(keyspace, "All keyspaces")),
-      map,
+      destination("list", "Load of the ranges", map),
     ),
     data && h("div.pair", {}, busiest(data), hotKeys(data)),
     data && clients(data),
@@ -79,6 +84,10 @@ function heatMap(ranges) {
     if (row && row.length < perRow && row[0].keyspace === range.keyspace) row.push(range);
     else rows.push([range]);
   }
+  const abridge = abridger(
+    rows.map(([{ start }]) => start),
+    KEY_LENGTH_MAX,
+  );
   const { from, to } = timeAxis();
   const legend = SHADES.map((lowest, shade) =>
     h(`span.swatch.shade${shade}`, {}, shade === 0 ? "idle" : `${number(lowest)}+`),
@@ -92,7 +101,7 @@ function heatMap(ranges) {
       ["Keyspace", "Range and first key", "Time"].map((text) => h("span", {}, text)),
       h("span.number", {}, "Now"),
     ),
-    rows.map((row, index) => heatRow(row, rows[index - 1]?.[0].keyspace !== row[0].keyspace)),
+    rows.map((row, index) => heatRow(row, rows[index - 1]?.[0].keyspace !== row[0].keyspace, abridge)),
     h("div.row.axis", {}, h("span"), h("span"), h("span", {}, h("span", {}, clock(from)), h("span", {}, clock(to)))),
     h(
       "p.note.legend",
@@ -106,8 +115,9 @@ function heatMap(ranges) {
 /**
  * @param {[Range, ...Range[]]} ranges
  * @param {boolean} startsKeyspace
+ * @param {(key: string) => string} abridge
  */
-function heatRow(ranges, startsKeyspace) {
+function heatRow(ranges, startsKeyspace, abridge) {
   const [{ range, keyspace, start }] = ranges;
   /** @type {(sample: Sample | undefined) => number} */
   const rateOf = (sample) => ranges.reduce((most, of) => Math.max(most, sample?.heat.get(of.range) ?? 0), 0);
@@ -119,9 +129,13 @@ function heatRow(ranges, startsKeyspace) {
   const [current, highest] = [rateOf(samples.at(-1)), Math.max(0, ...samples.map(rateOf))];
   return h(
     "a.row",
-    { href: target, title: `${name} of ${keyspace} from ${start || "the first key"}` },
+    {
+      href: target,
+      "data-focus": ranges.length > 1 ? "list" : "details",
+      title: `${name} of ${keyspace} from ${spelled(start) || "the first key"}`,
+    },
     h("strong", {}, startsKeyspace && keyspace),
-    h("span", {}, ranges.length === 1 && h("small", {}, `${name} `), keyText(start)),
+    h("span", {}, ranges.length === 1 && h("small", {}, `${name} `), keyText(start, abridge)),
     heatStrip(rateOf, `${name}: up to ${number(highest)} requests per second`),
     h("span.number", {}, current > 0 && `${number(current)}/s`),
   );
@@ -146,12 +160,16 @@ function busiest({ ranges }) {
 
 /** @param {Load} data */
 function hotKeys({ keys }) {
+  const abridge = abridger(
+    keys.map(({ key }) => key ?? ""),
+    KEY_LENGTH_MAX,
+  );
   const rows = keys
     .slice(0, 10)
     .map(({ key, keyspace, range, rate: perSecond }) => [
       key === null
         ? h("span.old", { title: "You may not read this key" }, "hidden")
-        : h("a.clipped", { href: href("data", { keyspace, key }) }, keyText(key)),
+        : h("span.whole", {}, detailsLink(href("data", { keyspace, key }), keyText(key, abridge))),
       keyspace,
       rangeLink(range),
       number(perSecond),

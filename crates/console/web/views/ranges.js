@@ -4,10 +4,12 @@
 import { feed } from "../api.js";
 import { h } from "../dom.js";
 import { NONE, count, duration, nodeName, number, rate, sentence, size } from "../format.js";
-import { hex } from "../keys.js";
+import { abridger, hex, spelled } from "../keys.js";
 import {
   card,
   command,
+  destination,
+  detailsLink,
   empty,
   form,
   href,
@@ -26,6 +28,8 @@ import { predictions } from "../regions.js";
 
 const PAGE_ROWS = 20;
 const MOVES_MAX = 10;
+/** A longer bound is abridged in a table. */
+const BOUND_LENGTH_MAX = 40;
 /** @type {Record<string, string>} */
 const ENDINGS = {
   MOVE_STATE_DONE: "done",
@@ -35,8 +39,7 @@ const ENDINGS = {
 
 /** @param {Record<string, string>} parameters */
 export function ranges(parameters) {
-  const { key = "", range = "", join = "" } = parameters;
-  const keyspace = parameters.keyspace ?? (key ? "default" : "");
+  const { keyspace = "", key = "", range = "", join = "" } = parameters;
   const all = rangesFeed();
   if (all.error?.status === 403)
     return [
@@ -51,20 +54,15 @@ export function ranges(parameters) {
     { join },
     "Find its range",
     keyspaceField(keyspace, "All keyspaces"),
-    textField("Key", "key", key, "Any key, whether or not it exists"),
+    textField("Key", "key", spelled(key), "Any key, whether or not it exists"),
   );
   const found = loaded(all, (list) => {
-    if (!key && !range) return undefined;
-    const wanted = hex(key);
-    const one = key
-      ? list.findLast((of) => of.keyspace === keyspace && hex(of.start) <= wanted)
-      : list.find((of) => String(of.range) === range);
-    return one
-      ? details(one)
-      : empty(key ? "This keyspace does not exist. Choose another." : "This range does not exist. Choose one below.");
+    if (key) return rangeOfKey(list, parameters);
+    const one = list.find((of) => String(of.range) === range);
+    return one ? details(one) : range && empty("This range does not exist. Choose one below.");
   });
   return [
-    card("Where is a key?", "", search, found),
+    card("Where is a key?", "", search, key || range ? destination("details", "Selected range", found) : found),
     all.data &&
       card(
         "Ranges",
@@ -81,10 +79,51 @@ export function ranges(parameters) {
   ];
 }
 
-/** @param {Range} range */
-function span({ start, end }) {
+/**
+ * The range of a key. If several keyspaces could be meant, it asks for one.
+ * @param {Range[]} list
+ * @param {Record<string, string>} parameters
+ */
+function rangeOfKey(list, parameters) {
+  const { keyspace = "", key = "" } = parameters;
+  const wanted = hex(key);
+  const candidates = list.filter((of) => (keyspace ? of.keyspace === keyspace : of.keyspace !== "(meta)"));
+  // The list is in key order, so each keyspace keeps its last range that starts at or before the key.
+  const byKeyspace = new Map(candidates.filter((of) => hex(of.start) <= wanted).map((of) => [of.keyspace, of]));
+  const [one, ...others] = byKeyspace.values();
+  if (!one) return empty("This keyspace does not exist. Choose another.");
+  if (others.length === 0) return [h("p", {}, "The key ", keyText(key), " is in this range."), details(one)];
+  const shown = [one, ...others].slice(0, PAGE_ROWS);
+  const abridge = boundsAbridger(shown);
+  const rows = shown.map((of) => [
+    detailsLink(href("ranges", { ...parameters, keyspace: of.keyspace, page: "" }), of.keyspace),
+    `r${of.range}`,
+    ...span(of, abridge).map(boundCell),
+  ]);
+  return [
+    h("h3", {}, "Which keyspace? ", h("small", {}, "Each has its own range for ", keyText(key))),
+    table(["Keyspace", "Range", "From", "To, exclusive"], rows),
+    byKeyspace.size > rows.length && note(`The field Keyspace has ${number(byKeyspace.size - rows.length)} more.`),
+  ];
+}
+
+/** @param {Range[]} list */
+const boundsAbridger = (list) =>
+  abridger(
+    list.flatMap(({ start, end }) => [start, end ?? ""]),
+    BOUND_LENGTH_MAX,
+  );
+
+/** @param {Element} bound */
+const boundCell = (bound) => h("span.whole.bound", {}, bound);
+
+/**
+ * @param {Range} range
+ * @param {(key: string) => string} [abridge]
+ */
+function span({ start, end }, abridge) {
   /** @type {(key: ?string, open: string) => Element} */
-  const bound = (key, open) => (key ? h("span.clipped.bound", { title: key }, keyText(key)) : h("span.old", {}, open));
+  const bound = (key, open) => (key ? keyText(key, abridge) : h("span.old", {}, open));
   return [bound(start, "the first key"), bound(end, "the end")];
 }
 
@@ -174,10 +213,11 @@ function page(list, parameters) {
       load ? number(load.lag_entries) : NONE,
     ];
   };
+  const abridge = boundsAbridger(shown);
   const rows = shown.map((of) => [
-    h("a", { href: href("ranges", { ...parameters, key: "", range: String(of.range) }) }, `r${of.range}`),
+    detailsLink(href("ranges", { ...parameters, key: "", range: String(of.range) }), `r${of.range}`),
     of.keyspace,
-    ...span(of),
+    ...span(of, abridge).map(boundCell),
     h(
       "span.wraps",
       {},
@@ -243,12 +283,15 @@ function plan(parameters) {
     "What would a new node get?",
     "A preview. It changes nothing.",
     form("ranges", parameters, "Preview", field),
-    join && loaded(feed("plan", { join }, 30_000), planned),
+    join && loaded(feed("plan", { join }, 30_000), (preview) => planned(preview, join)),
   );
 }
 
-/** @param {Plan} plan */
-function planned({ moves: all, blocked, new_nodes: [added], takes_ms }) {
+/**
+ * @param {Plan} plan
+ * @param {string} region
+ */
+function planned({ moves: all, blocked, new_nodes: [added], takes_ms }, region) {
   const gets = all.filter((of) => !of.leader && of.to_node === added?.node);
   const others = all.filter((of) => !of.leader).length - gets.length;
   const rows = gets
@@ -257,8 +300,8 @@ function planned({ moves: all, blocked, new_nodes: [added], takes_ms }) {
   const bytes = gets.reduce((sum, of) => sum + of.bytes, 0);
   const summary =
     gets.length > 0
-      ? `It would get ${count(gets.length, "replica")} with ${size(bytes)}, in about ${duration(takes_ms)}.`
-      : "It would get no replica.";
+      ? `A new node in ${region} would get ${count(gets.length, "replica")} with ${size(bytes)}, in about ${duration(takes_ms)}.`
+      : `A new node in ${region} would get no replica.`;
   return [
     h("p", {}, h("strong", {}, summary), others > 0 && ` ${count(others, "other replica")} would move too.`),
     rows.length > 0 && table(["Range", "Keyspace", "From", "Reason", "#Size"], rows),

@@ -48,6 +48,7 @@ pub(super) fn merge<I: Ids>(
         | Op::Transact
         | Op::Touch(_)
         | Op::Load(_)
+        | Op::Update(_)
         | Op::Edit(_) => return Err(write.unsupported_by(ValueType::Counter)),
     };
     Ok(Outcome::Applied { superseded: false })

@@ -103,7 +103,11 @@ fn remove_replaced(live: &mut Vec<Element>, value_type: ValueType, write: &Write
         }
         Op::Load(load) => load.remove_replaced(live, value_type),
         // Registers and counters have no elements.
-        Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. } | Op::Reset => {}
+        Op::CompareAndSet { .. }
+        | Op::Update(_)
+        | Op::Add { .. }
+        | Op::AddWithin { .. }
+        | Op::Reset => {}
         // The range applies these as other operations.
         Op::Lock(_) | Op::Transact | Op::Touch(_) => {}
     }

@@ -57,6 +57,10 @@ pub enum Outcome {
         /// The sum found.
         found: i128,
     },
+    /// The sum in a register would not fit into 64 bits, and nothing changed.
+    Overflow,
+    /// An add has found a register with a value that is no integer, and nothing changed.
+    NotInteger,
 }
 
 /// A write could not be merged. The state may be half changed and must be discarded.

@@ -3,7 +3,7 @@
 use crdts::LWWReg;
 
 use super::{MergeError, Outcome, State, Write};
-use crate::{Content, Expected, Op, ValueType};
+use crate::{Content, Op, ValueType};
 
 pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, MergeError<E>> {
     if !matches!(state.content, Content::Deleted | Content::Plain(_)) {
@@ -12,12 +12,15 @@ pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, 
     let content = match write.op {
         Op::Put { value } => Content::Plain(value.clone()),
         Op::CompareAndSet { expected, new_value } => {
-            if !holds(state, expected) {
-                let found = state.version.filter(|_| state.exists());
-                return Ok(Outcome::Mismatch { found });
+            if let Err(mismatch) = expected.check(state.version, &state.content) {
+                return Ok(mismatch);
             }
             new_value.clone().map_or(Content::Deleted, Content::Plain)
         }
+        Op::Update(update) => match update.value_after(state.version, &state.content) {
+            Ok(value) => Content::Plain(value),
+            Err(outcome) => return Ok(outcome),
+        },
         Op::Delete => Content::Deleted,
         Op::Add { .. }
         | Op::AddWithin { .. }
@@ -42,13 +45,4 @@ pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, 
     register.update(content, time);
     *state = State { version: register.marker, content: register.val };
     Ok(Outcome::Applied { superseded: state.version != time })
-}
-
-fn holds(state: &State, expected: &Expected) -> bool {
-    match (expected, &state.content) {
-        (Expected::Value(expected), Content::Plain(value)) => expected == value,
-        (Expected::Version(expected), Content::Plain(_)) => Some(*expected) == state.version,
-        (Expected::Absent, content) => *content == Content::Deleted,
-        (Expected::Value(_) | Expected::Version(_), _) => false,
-    }
 }

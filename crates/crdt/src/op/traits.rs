@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::{Expected, LockOp, Op};
-use crate::ValueType;
+use crate::{NewValue, ValueType};
 
 /// The properties of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -226,6 +226,28 @@ impl Op {
                 frees_space: false,
                 data_len: load.data_len(),
             },
+            Self::Update(update) => {
+                let (name, returns, data_len) = match &update.value {
+                    NewValue::Given(value) => {
+                        ("put keeping the expiry", Returns::Version, value.len())
+                    }
+                    NewValue::GivenIf(expected, value) => (
+                        "compare and set keeping the expiry",
+                        Returns::Comparison,
+                        expected.data_len() + value.len(),
+                    ),
+                    NewValue::Sum { .. } => ("add", Returns::Sum, 0),
+                };
+                Traits {
+                    name,
+                    value_types: &[Register],
+                    log_only: &[Register],
+                    removes_observed: &[],
+                    returns,
+                    frees_space: false,
+                    data_len,
+                }
+            }
             Self::Transact => Traits {
                 name: "transaction",
                 value_types: &[Register, Siblings, Counter, Set, Map, Flag],
@@ -258,7 +280,7 @@ mod tests {
     }
 
     /// One operation of each variant, in the order of the variants.
-    fn all() -> [Op; 17] {
+    fn all() -> [Op; 18] {
         [
             Op::Put { value: bytes(1) },
             Op::Delete,
@@ -282,6 +304,10 @@ mod tests {
                 report: true,
             })),
             Op::Load(Box::new(crate::Load { parts: vec![(bytes(3), bytes(5))], appends: false })),
+            Op::Update(Box::new(crate::Update {
+                value: NewValue::Given(bytes(11)),
+                keeps_expiry: true,
+            })),
         ]
     }
 
@@ -351,7 +377,7 @@ mod tests {
     fn the_data_length_counts_values_elements_and_fields() {
         assert_eq!(
             all().map(|op| op.traits().data_len),
-            [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0, 10, 0, 0, 7, 8]
+            [1, 0, 5, 0, 0, 0, 4, 6, 15, 9, 0, 0, 10, 0, 0, 7, 8, 11]
         );
     }
 }

@@ -23,7 +23,6 @@ use latitude_types::{Error, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admin::forward::likely_leaders;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::Replicas;
@@ -58,18 +57,28 @@ pub(crate) async fn run(
     request: v1::AuditRequest,
 ) -> Result<v1::AuditReply, Error> {
     let range = RangeId(request.range_id);
-    let record = replicas.cluster.catalog.current().range(range).cloned();
-    let record = record
-        .ok_or_else(|| Error::new(Reason::ArgumentInvalid, format!("there is no range {range}")))?;
+    let (catalog, missing) = (&replicas.cluster.catalog, || {
+        Error::new(Reason::ArgumentInvalid, format!("there is no range {range}"))
+    });
+    let record = catalog.current().range(range).cloned().ok_or_else(missing)?;
     let timeout = match request.timeout_ms {
         0 => DEFAULT_TIMEOUT,
         ms => Duration::from_millis(u64::from(ms)),
     };
     let deadline = Instant::now() + timeout;
-    let index = begin(replicas, &record, deadline).await?;
-    let found =
-        record.replicas().map(|replica| poll_replica(replicas, range, replica, index, deadline));
-    let reply = reply(&replicas.cluster, &record, index, join_all(found).await);
+    let compare = async {
+        let index = begin(replicas, &record, deadline).await?;
+        let poll = |replica| poll_replica(replicas, range, replica, index, deadline);
+        let found = join_all(record.replicas().map(poll)).await;
+        Ok::<_, Error>(reply(&replicas.cluster, &record, index, found))
+    };
+    // The range may merge meanwhile, or its keyspace may be dropped.
+    let ended = catalog.wait_for(|directory| directory.range(range).is_none().then_some(()));
+    let reply = tokio::select! {
+        biased;
+        reply = compare => reply?,
+        () = ended => return Err(missing()),
+    };
     record_verdict(&replicas.host, &reply);
     Ok(reply)
 }
@@ -140,7 +149,7 @@ async fn query(
 async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> Result<u64, Error> {
     let mut refusals = BTreeMap::new();
     loop {
-        for node in likely_leaders(replicas, record) {
+        for node in replicas.likely_leaders(record) {
             let until = deadline.min(Instant::now() + REPLY_TIMEOUT);
             let result = timeout_at(until, query(replicas, node, record.id, None)).await;
             match result.unwrap_or_else(|_| Err("timed out".into())) {

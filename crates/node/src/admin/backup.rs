@@ -81,6 +81,7 @@ pub(super) fn settings(
         default_ttl_ms: status.default_ttl_ms,
         group_separator: status.group_separator,
         keep_deletes_ms: status.keep_deletes_ms,
+        keep_changes_ms: status.keep_changes_ms,
         compress: record.options.uncompressed.then_some(false),
         max_size_bytes: status.max_size_bytes,
         homes: directory.homes(record.id).iter().map(homes::to_wire).collect(),

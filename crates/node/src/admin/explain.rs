@@ -29,6 +29,7 @@ pub(crate) async fn explain(
     if !control.host.config.rebalance || directory.is_paused() {
         reasons.push("The rebalancer is off or paused, so nothing moves automatically.".into());
     }
+    reasons.extend(super::merges::explain(control, &directory, &cluster, record));
     let (host, leader) = (&*control.host, NodeId(range.leader));
     let obstacle = why_no_split(host, &directory, record);
     let has_groups = groups::of(&directory, record).is_some();

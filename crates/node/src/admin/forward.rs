@@ -43,16 +43,6 @@ pub(crate) fn admin_client(cluster: &Cluster, node: NodeId) -> Result<AdminClien
     channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
 }
 
-/// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then the voters.
-/// Unreachable nodes come last.
-pub(crate) fn likely_leaders(replicas: &Replicas, record: &RangeRecord) -> Vec<NodeId> {
-    let known = known_leader(replicas, record).map(|leader| leader.node);
-    let voters = record.voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != known);
-    let mut nodes: Vec<_> = known.into_iter().chain(voters).collect();
-    nodes.sort_by_cached_key(|node| !replicas.cluster.is_reachable(*node));
-    nodes
-}
-
 fn known_leader(replicas: &Replicas, record: &RangeRecord) -> Option<ReplicaId> {
     replicas.get(record.id)?.group.leadership().leader
 }
@@ -74,7 +64,7 @@ where
         return Err(refusal);
     }
     let cluster = &replicas.cluster;
-    let mut nodes = likely_leaders(replicas, record);
+    let mut nodes = replicas.likely_leaders(record);
     nodes.retain(|node| *node != own);
     for &node in &nodes {
         if !cluster.is_reachable(node) {

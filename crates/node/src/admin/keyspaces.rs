@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use self::placement::{lead_from_best_region, nodes_with_load, place_on_live};
 use crate::auth::access::{self, Principal};
+use crate::control::kept_changes;
 use crate::control::records::first_generation;
 use crate::kv::meta::{self, Record, allocate};
 use crate::kv::probe::wait_until_served;
@@ -62,6 +63,7 @@ pub(crate) async fn plan_keyspace(
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
     let options = options::of_new(request)?;
+    options::check_level(&options, &cluster.catalog.current())?;
     let homes = homes::of_new(cluster, &request.homes, &options)?;
     let points = homes::with_bounds(between_groups(&split_at(request)?, &options), &homes);
     let policy = match request.place.as_slice() {
@@ -133,7 +135,7 @@ pub(crate) async fn create_keyspace(
     let written = options::write(kv, keyspace, &KeyspaceOptions::default(), &record.options).await;
     written.map_err(not_applied)?;
     if !homes.is_empty() {
-        homes::write(kv, keyspace, None, homes, deadline).await.map_err(not_applied)?;
+        homes::write(kv, keyspace, None, Vec::new(), homes, deadline).await.map_err(not_applied)?;
     }
     let status = prefer::set(kv, &record, request.prefer, request.follow_readers).await;
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(not_applied)? };
@@ -142,6 +144,12 @@ pub(crate) async fn create_keyspace(
     served.map_err(|error| {
         partly_done("the keyspace was created, but is not available yet", error)
     })?;
+    if record.options.keep_changes.is_some() {
+        let switched = Box::pin(kept_changes::switch_all(kv, &record, deadline)).await;
+        switched.map_err(|error| {
+            partly_done("the keyspace was created, but does not keep its changes yet", error)
+        })?;
+    }
     Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
@@ -153,6 +161,10 @@ pub(crate) async fn alter_keyspace(
     let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.keyspace(&request.name, None)?;
     let options = options::altered(&known.options, &request)?;
+    options::check_level(&options, &directory)?;
+    // A repeated command must wait for the ranges too.
+    let switches = request.keep_changes_ms.is_some()
+        && options.keep_changes.or(known.options.keep_changes).is_some();
     let mut changed = KeyspaceRecord::clone(known);
     if let Some(place) = request.place {
         changed.place = place.regions.into_iter().map(from_wire).collect();
@@ -188,6 +200,10 @@ pub(crate) async fn alter_keyspace(
         // The operator's next write through this node must get the new default TTL.
         kv.replicas.refresh_catalog().await;
         changed.options = options;
+    }
+    if switches {
+        let switched = kept_changes::switch_all(kv, &changed, Instant::now() + COMMAND_TIMEOUT);
+        Box::pin(switched).await.map_err(partly_changed)?;
     }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
     Ok(v1::AlterKeyspaceReply { keyspace: Some(status.map_err(partly_changed)?) })
@@ -276,6 +292,7 @@ pub(super) fn keyspace_status(
         default_ttl_ms: ms(record.options.default_ttl),
         group_separator: Bytes::copy_from_slice(&record.options.group_separator),
         keep_deletes_ms: ms(record.options.keep_deletes),
+        keep_changes_ms: ms(record.options.keep_changes),
         compress: Some(!record.options.uncompressed),
         max_size_bytes: record.options.max_size.unwrap_or(0),
         size_bytes: None,

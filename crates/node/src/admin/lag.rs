@@ -71,13 +71,19 @@ fn consumers(kv: &Kv) -> Vec<v1::ConsumerLag> {
             .keyspace(&consumer.keyspace, None)
             .ok()
             .filter(|_| !consumer.marks.is_empty());
+        let kept_for = keyspace
+            .and_then(|keyspace| keyspace.options.keep_changes)
+            .filter(|_| consumer.every_change);
+        let kept_ms = kept_for.map(|time| time.as_millis() as u64).filter(|ms| lag_ms >= ms / 2);
+        let hold_left_ms = keyspace.map_or(0, |keyspace| hold_left_ms(keyspace, lag_ms));
         v1::ConsumerLag {
             name: consumer.name.clone(),
             keyspace: consumer.keyspace.clone(),
             lag_ms,
             running: consumer.is_running,
             failing: consumer.is_failing,
-            hold_left_ms: keyspace.map_or(0, |keyspace| hold_left_ms(keyspace, lag_ms)),
+            hold_left_ms: kept_ms.map_or(hold_left_ms, |ms| ms.saturating_sub(lag_ms)),
+            needs_old_changes: kept_ms.is_some(),
         }
     };
     let mut all: Vec<_> = kv.consumers.lock().iter().map(status).collect();
@@ -87,7 +93,8 @@ fn consumers(kv: &Kv) -> Vec<v1::ConsumerLag> {
 }
 
 fn hold_left_ms(keyspace: &KeyspaceRecord, age_ms: u64) -> u64 {
-    let setting_ms = keyspace.options.keep_deletes.unwrap_or_default().as_millis() as u64;
+    let setting = keyspace.options.keep_deletes.max(keyspace.options.keep_changes);
+    let setting_ms = setting.unwrap_or_default().as_millis() as u64;
     setting_ms.max(HOLD_MAX_MS).saturating_sub(age_ms)
 }
 
@@ -100,11 +107,14 @@ fn backup_warning(backup: &v1::BackupStatus) -> Option<String> {
 }
 
 fn consumer_warning(consumer: &v1::ConsumerLag) -> Option<String> {
-    let (name, lag, hold) =
-        (&consumer.name, span(consumer.lag_ms), hold_notice(consumer.hold_left_ms));
+    let (name, lag) = (&consumer.name, span(consumer.lag_ms));
+    let hold = match consumer.needs_old_changes {
+        true => loss_notice("changes", consumer.hold_left_ms),
+        false => hold_notice(consumer.hold_left_ms),
+    };
     let state = match consumer.running {
         _ if consumer.failing => "fails and is",
-        true if consumer.lag_ms > LAG_MAX_MS => "is",
+        true if consumer.lag_ms > LAG_MAX_MS || consumer.needs_old_changes => "is",
         // Between two runs of a periodic job, this is normal.
         false if !hold.is_empty() => "has no runner and is",
         _ => return None,
@@ -115,12 +125,13 @@ fn consumer_warning(consumer: &v1::ConsumerLag) -> Option<String> {
 }
 
 fn hold_notice(left_ms: u64) -> String {
+    if left_ms < NOTICE_MS { loss_notice("deletions", left_ms) } else { String::new() }
+}
+
+fn loss_notice(what: &str, left_ms: u64) -> String {
     match left_ms {
-        0 => ", and the deletions that it needs are no longer kept".into(),
-        1..NOTICE_MS => {
-            format!(", and the deletions that it needs are kept for only {} more", span(left_ms))
-        }
-        _ => String::new(),
+        0 => format!(", and the {what} that it needs are no longer kept"),
+        _ => format!(", and the {what} that it needs are kept for only {} more", span(left_ms)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Lists ranges, splits them and transfers their leaderships.
 
 use std::collections::BTreeMap;
+use tokio::time::Instant;
 
 use bytes::Bytes;
 use latitude_directory::RangeRecord;
@@ -11,6 +12,7 @@ use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
 use crate::admin::forward::{self, broadcast, forwarded};
 use crate::cluster::Cluster;
 use crate::control::groups;
+use crate::control::merge;
 use crate::control::split::split;
 use crate::kv::lookup::{self, DEFAULT};
 use crate::kv::router::find_range;
@@ -129,6 +131,29 @@ pub(crate) async fn split_range(
     // The operator's next request to this node must find the new range.
     kv.replicas.refresh_catalog().await;
     Ok(reply)
+}
+
+/// Protects the bound at which a range starts from automatic merges.
+pub(crate) async fn keep_start(kv: &Kv, range: RangeId) -> Result<(), Error> {
+    let deadline = Instant::now() + meta::WRITE_WITHIN;
+    loop {
+        let directory = kv.cluster.catalog.current();
+        let Some(record) = directory.range(range).filter(|record| record.merging().is_none())
+        else {
+            let message = format!("{range} is merging with its neighbour: retry the split later");
+            return Err(Error::new(Reason::RangeFrozen, message));
+        };
+        if directory.keeps_start(record) || merge::why_unavailable(&directory).is_some() {
+            return Ok(());
+        }
+        match meta::replace_range(kv, record, &record.with_kept_start()).await {
+            // A move has changed the record.
+            Err(error) if error.reason == Reason::RangeMoved && Instant::now() < deadline => {
+                meta::newest(&kv.replicas, deadline).await?;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Fails if the range has no quorum, and lists its unreachable voters.

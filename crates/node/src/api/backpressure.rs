@@ -169,7 +169,11 @@ impl Held {
     pub(crate) fn resize_for(self, reply: &v1::Reply) -> Result<Self, Self> {
         let bytes = reply.encoded_len();
         match reply.result {
-            Some(reply::Result::Scan(_) | reply::Result::GetMany(_)) => {
+            Some(
+                reply::Result::Scan(_)
+                | reply::Result::GetMany(_)
+                | reply::Result::DeletePrefix(v1::DeletePrefixResult { deleted: 0, .. }),
+            ) => {
                 self.unsent.scans.observe(bytes);
             }
             Some(reply::Result::Get(_) | reply::Result::GetPart(_)) => {

@@ -9,6 +9,7 @@
 
 mod admission;
 mod bulk;
+mod delete_prefix;
 mod rights;
 mod slow_log;
 mod watch;
@@ -20,6 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use latitude_directory::KeyspaceRecord;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
@@ -29,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::admission::{Admission, Permit};
+use self::delete_prefix::{Deletion, Page};
 use self::rights::{authorize, authorize_commit};
 use self::slow_log::{SlowLog, Timed};
 pub(crate) use self::watch::GuardedWatch;
@@ -182,18 +185,35 @@ impl Gateway {
                 quota.admit_call(&self.auth).await?;
             }
             Some(quota) => {
-                let size = |operation: &Wire| (operation.key_count(), operation.encoded_len());
+                let size = |operation: &Wire| (key_count(operation), operation.encoded_len());
                 let (keys, bytes) = command.operation.as_ref().map_or((1, 0), size);
                 let _waiting = Stage::Queue.begin();
                 quota.admit(&self.auth, keys, bytes).await?;
             }
             None => {}
         }
-        let reply = self.serve(principal, command, started, labels).await?;
+        let reply = if let Some(Wire::DeletePrefix(wire)) = &command.operation {
+            let (gateway, quota, command) = (self, quota.as_ref(), &*command);
+            Box::pin(Deletion { gateway, principal, quota, command, wire, started }.serve(labels))
+                .await?
+        } else {
+            self.serve(principal, command, started, labels).await?
+        };
         if let Some(quota) = &quota {
             quota.charge(&self.auth, &reply);
         }
         Ok(reply)
+    }
+
+    /// [`Self::serve`] for other modules. The compiler would copy an async function into each one that awaits it.
+    fn serve_boxed<'a>(
+        &'a self,
+        principal: &'a Principal,
+        command: &'a mut v1::Command,
+        started: Instant,
+        labels: &'a mut CommandLabels,
+    ) -> BoxFuture<'a, Result<v1::Reply, Error>> {
+        Box::pin(self.serve(principal, command, started, labels))
     }
 
     async fn serve(
@@ -285,6 +305,14 @@ impl Gateway {
             ));
         }
         permit
+    }
+}
+
+/// The number of operations that a command counts as in its user's quota.
+fn key_count(operation: &Wire) -> usize {
+    match operation {
+        Wire::DeletePrefix(wire) => Page::decode(&wire.page).map_or(1, |it| it.key_count().max(1)),
+        _ => operation.key_count(),
     }
 }
 

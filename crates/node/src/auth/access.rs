@@ -93,6 +93,8 @@ const CALLS: &[(&str, Access)] = &[
     ("/latitude.v1.Admin/MoveReplica", Access::Admin),
     ("/latitude.v1.Admin/CancelMove", Access::Admin),
     ("/latitude.v1.Admin/SplitRange", Access::Admin),
+    ("/latitude.v1.Admin/MergeRanges", Access::Admin),
+    ("/latitude.v1.Admin/Purge", Access::Admin),
     ("/latitude.v1.Admin/SetRebalancer", Access::Admin),
     ("/latitude.v1.Admin/FinishUpgrade", Access::Admin),
     ("/latitude.v1.Admin/SetNode", Access::Admin),

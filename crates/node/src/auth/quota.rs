@@ -55,6 +55,12 @@ impl Quota {
         bytes.await
     }
 
+    /// The most keys for a command whose size the node chooses: those of one second.
+    pub(crate) fn keys_at_once(&self) -> u64 {
+        let of = |rate: Rate| rate.tokens_in(Duration::from_secs(1)).min(rate.burst()).max(1);
+        self.operations.as_ref().map_or(u64::MAX, |limit| of(limit.rate))
+    }
+
     /// Counts a call that is not a command, or the renewal or release of a lock.
     pub(crate) async fn admit_call(&self, auth: &Arc<Auth>) -> Result<(), Error> {
         let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();

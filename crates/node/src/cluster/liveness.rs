@@ -96,6 +96,15 @@ impl Cluster {
         replicas.iter().map(|replica| replica.node).filter(|node| !self.is_live(*node)).collect()
     }
 
+    /// The other nodes of this region that are reachable.
+    pub(crate) fn reachable_neighbours(&self) -> impl Iterator<Item = NodeId> {
+        let directory = self.catalog.current();
+        self.other_nodes().into_iter().filter(move |node| {
+            directory.node(*node).is_some_and(|record| record.region == self.host.config.region)
+                && self.is_reachable(*node)
+        })
+    }
+
     pub(crate) fn other_nodes(&self) -> Vec<NodeId> {
         let own = self.node().ok();
         self.catalog

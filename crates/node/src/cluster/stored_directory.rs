@@ -75,6 +75,15 @@ fn encode(directory: &Directory, own: NodeId) -> Option<Vec<u8>> {
     Some(postcard::serialize_with_flavor(&whole, row).expect("our records serialize"))
 }
 
+/// Whether the store of node `own` has the row for this directory.
+pub(crate) fn is_stored(
+    view: &dyn View,
+    directory: &Directory,
+    own: NodeId,
+) -> latitude_storage::Result<bool> {
+    Ok(view.get(Column::Node, &key::node::cluster())?.map(Vec::from) == encode(directory, own))
+}
+
 /// Persists the row whenever it changes, until the node stops.
 pub(super) async fn run(cluster: Arc<Cluster>) {
     let Ok(own) = cluster.node() else { return };

@@ -126,7 +126,8 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             continue;
         }
         let record = directory.range(handle.id()).unwrap_or(&handle.record);
-        let is_changing = record.next().is_some() || !record.leaving().is_empty();
+        let is_changing =
+            record.next().is_some() || !record.leaving().is_empty() || record.merging().is_some();
         let is_held = is_changing || in_cooldown.contains_key(&handle.id());
         if record.voters.first() == Some(&handle.group.replica()) && !is_held {
             // The range stays with its preferred leader, so its voters need no rating.

@@ -1,4 +1,4 @@
-//! Plans replica moves while this node leads the meta range. The rule is in `latitude_placement`.
+//! Plans replica moves and merges while this node leads the meta range. The rule is in `latitude_placement`.
 //!
 //! ```text
 //!   directory, liveness, loads ─▶ cluster as the rule sees it ─▶ plan ─▶ records, by conditional writes ─▶ controllers
@@ -8,6 +8,7 @@
 //! none. This task also updates the node records, because a single node must do that.
 
 mod departures;
+pub(crate) mod merges;
 pub(crate) mod view;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(crate) async fn run(control: Arc<Control>) {
     let window = control.host.config.thresholds.window;
     let mut loads = Loads::default();
     let mut departures = Departures::default();
+    let mut candidates = merges::Candidates::default();
     // The time of the last load reports, and the number of ranges then: a split makes their sizes wrong.
     let mut collected: Option<(Instant, usize)> = None;
     let mut repairs_until = Instant::now();
@@ -47,6 +49,7 @@ pub(crate) async fn run(control: Arc<Control>) {
         sleep(interval.min(window)).await;
         let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
         if !leads || control.host.is_draining() || control.cluster.is_liveness_stale() {
+            candidates = merges::Candidates::default();
             continue;
         }
         let directory = control.cluster.catalog.current();
@@ -67,8 +70,9 @@ pub(crate) async fn run(control: Arc<Control>) {
         if control.cluster.is_liveness_stale() {
             continue;
         }
-        let cluster = cluster(&control, &directory, &loads);
-        let Plan { mut next, blocked: now, .. } = plan(&cluster, &Limits::default());
+        let mut cluster = cluster(&control, &directory, &loads);
+        cluster.due_pairs = candidates.due(&control.host, &directory, &cluster);
+        let Plan { mut next, blocked: now, merges, .. } = plan(&cluster, &Limits::default());
         if now != blocked {
             now.iter().filter(|one| !blocked.contains(one)).for_each(log_blocked);
             blocked = now;
@@ -78,6 +82,7 @@ pub(crate) async fn run(control: Arc<Control>) {
             .iter()
             .any(|proposal| matches!(proposal.reason, plan::Reason::Repair | plan::Reason::Policy));
         begin_all(&control.kv, &directory, next).await;
+        merges::start(&control.kv, &directory, merges);
         if starts_repair || is_repairing && is_evacuating_small_range(&cluster, &blocked) {
             repairs_until = Instant::now() + PLAN_INTERVAL;
         }
@@ -130,7 +135,7 @@ async fn update_records(
 }
 
 /// Writes the proposals concurrently, so that they share round trips and versions of the directory.
-async fn begin_all(kv: &Kv, directory: &Directory, proposals: Vec<Proposal>) {
+pub(crate) async fn begin_all(kv: &Kv, directory: &Directory, proposals: Vec<Proposal>) {
     let start = |proposal: Proposal| async move {
         let (range, reason) = (proposal.range, proposal.reason);
         let Some(record) = directory.range(range) else { return };

@@ -1,4 +1,4 @@
-//! Retires dropped keyspaces and departed nodes, so that tokens and new rows omit them.
+//! Retires dropped keyspaces, merged ranges and departed nodes, so that tokens and new rows omit them.
 //!
 //! ```text
 //!   pending in version v ─▶ every node: its store matches v durably ─▶ write the ids ─▶ delete the old rows
@@ -100,9 +100,14 @@ pub(crate) async fn report(kv: &Kv) -> Result<Reconciled, String> {
     let node = kv.cluster.node().map_err(|error| error.to_string())?;
     let stored = StoredReplicas::load(&*kv.host.engine, node).map_err(|error| error.to_string())?;
     let directory = kv.cluster.catalog.current();
+    // A parent that lacks a split would serve old values to the sessions of a child that has merged.
+    let mut merged = directory.merged_ranges().filter_map(|row| directory.lineage(row.id));
+    let has_ancestor = merged.any(|range| !kv.replicas.ancestors(&directory, range).is_empty());
     // No directory below the stored version can create a replica again.
     let version = stored.version().filter(|_| {
-        stored.may_create_from(&directory) && stored.unwanted_in(&directory).is_empty()
+        !has_ancestor
+            && stored.may_create_from(&directory)
+            && stored.unwanted_in(&directory).is_empty()
     });
     let has_all_seals = directory
         .replicas_on(node)

@@ -2,7 +2,8 @@
 //!
 //! The size on disk costs nothing to read, but has two errors. It lacks the rows in memory, which matters for a small
 //! limit. And it includes deleted rows until a compaction, which may never come once writes are rejected. In these two
-//! cases the leader [counts](count) the bytes of the existing keys and values.
+//! cases the leader [counts](count) the bytes of the existing keys and values. It always does if the keyspace keeps its
+//! changes, because they do not count.
 
 mod count;
 
@@ -61,8 +62,9 @@ pub(super) fn refresh(control: &Arc<Control>, reports: &BTreeMap<NodeId, HealthR
     let (mut own, mut counted, all) = (Vec::new(), BTreeSet::new(), KeySpan::all());
     for keyspace in directory.keyspaces() {
         let Some(limit) = keyspace.options.max_size else { continue };
+        let is_only_counted = limit <= SMALL_LIMIT_MAX || keyspace.options.keep_changes.is_some();
         let needs_counts =
-            limit <= SMALL_LIMIT_MAX || sizes.usage(keyspace).is_some_and(Usage::is_near_on_disk);
+            is_only_counted || sizes.usage(keyspace).is_some_and(Usage::is_near_on_disk);
         let mut changed = Vec::new();
         for range in directory.ranges_in(keyspace.id, &all) {
             let Some(handle) = control.replicas.get(range.id).filter(Replica::leads) else {
@@ -71,7 +73,7 @@ pub(super) fn refresh(control: &Arc<Control>, reports: &BTreeMap<NodeId, HealthR
             let Reading { epoch, applied, disk_bytes } = Reading::take(control, &handle);
             let count = control.counts.last.lock().get(&range.id).copied();
             let count = count.filter(|count| count.began.epoch == epoch);
-            if let Some(bytes) = size(limit, disk_bytes, count) {
+            if let Some(bytes) = size(is_only_counted, disk_bytes, count) {
                 own.push(RangeSize {
                     range_id: range.id.0,
                     epoch: epoch.0,
@@ -100,9 +102,9 @@ pub(super) fn refresh(control: &Arc<Control>, reports: &BTreeMap<NodeId, HealthR
 }
 
 /// The size of a range that counts towards a limit. `None`: it is not known yet.
-fn size(limit: u64, disk_bytes: u64, count: Option<Count>) -> Option<u64> {
+fn size(is_only_counted: bool, disk_bytes: u64, count: Option<Count>) -> Option<u64> {
     match count {
-        _ if limit <= SMALL_LIMIT_MAX => count.map(|count| count.live_bytes),
+        _ if is_only_counted => count.map(|count| count.live_bytes),
         None => Some(disk_bytes),
         // The next count of a large keyspace may be far away, and an old one must not hide its growth.
         Some(Count { began, live_bytes }) => {
@@ -140,17 +142,16 @@ mod tests {
 
     #[test]
     fn a_small_limit_ignores_the_size_on_disk() {
-        assert_eq!(size(SMALL_LIMIT_MAX, 900, None), None);
-        assert_eq!(size(SMALL_LIMIT_MAX, 0, counted(500, 0)), Some(500));
-        assert_eq!(size(SMALL_LIMIT_MAX, 900, counted(500, 0)), Some(500));
+        assert_eq!(size(true, 900, None), None);
+        assert_eq!(size(true, 0, counted(500, 0)), Some(500));
+        assert_eq!(size(true, 900, counted(500, 0)), Some(500));
     }
 
     #[test]
     fn under_a_large_limit_a_count_omits_deleted_rows_and_hides_no_growth() {
-        let limit = SMALL_LIMIT_MAX + 1;
-        assert_eq!(size(limit, 900, None), Some(900));
-        assert_eq!(size(limit, 900, counted(500, 900)), Some(500));
-        assert_eq!(size(limit, 1000, counted(500, 900)), Some(600));
-        assert_eq!(size(limit, 900, counted(5000, 900)), Some(900));
+        assert_eq!(size(false, 900, None), Some(900));
+        assert_eq!(size(false, 900, counted(500, 900)), Some(500));
+        assert_eq!(size(false, 1000, counted(500, 900)), Some(600));
+        assert_eq!(size(false, 900, counted(5000, 900)), Some(900));
     }
 }

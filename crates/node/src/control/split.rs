@@ -12,7 +12,7 @@ mod repair;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_consensus::{Bases, Configuration};
+use latitude_consensus::{Bases, CHILD_GENERATION, Configuration};
 use latitude_directory::{Change, Counter, Directory, RangeRecord, key as directory_key};
 use latitude_range::{Body, RangeMeta, Split};
 use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
@@ -32,9 +32,7 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
     let deadline = Instant::now() + WRITE_WITHIN;
     let handle = kv.replicas.get(range).ok_or_else(gone)?;
     let checked = check(&kv.cluster, &handle, at.clone())?;
-    if !kv.cluster.catalog.current().has_splits() {
-        meta::put(kv, &directory_key::splits(), "true".into()).await?;
-    }
+    mark_first(kv).await?;
     let child = RangeId(meta::allocate(kv, Counter::Range, 1, deadline).await?);
     let divide = async {
         handle.proposer.propose_entry(Body::Split(Split { child, ..checked })).await?;
@@ -43,8 +41,8 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
         }
         tracing::info!(%range, %child, "a range has split");
         kv.host.record_event(EventKind::Split, format!("{child} has split off {range}"));
-        let opened = kv.replicas.registry.wait_for(|| kv.replicas.get(child)).await;
-        write_record(kv, &opened.record).await?;
+        kv.replicas.registry.wait_for(|| kv.replicas.get(child)).await;
+        write_record(kv, child).await?;
         Ok(kv
             .cluster
             .catalog
@@ -55,6 +53,14 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
         let message = format!("the split of {range} timed out: it is safe to retry");
         Err(Error::unknown(Reason::DeadlineExceeded, message))
     })
+}
+
+/// Writes the marker that precedes the cluster's first split or merge.
+pub(super) async fn mark_first(kv: &Kv) -> Result<(), Error> {
+    match kv.cluster.catalog.current().has_splits() {
+        true => Ok(()),
+        false => meta::put(kv, &directory_key::splits(), "true".into()).await,
+    }
 }
 
 /// Checks that a range can split at `at`, and returns the split without the child's id.
@@ -78,6 +84,9 @@ fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     if groups::of(&directory, record).is_some_and(|groups| groups::first_key(groups, &at) != at) {
         return invalid(format!("{range} cannot split within a group of keys"));
     }
+    if record.merging().is_some() {
+        return Err(changing(range, "is merging"));
+    }
     // The child inherits the parent's members, so no membership change may be in progress.
     if !controller::is_at_rest(record, handle) {
         return Err(changing(range, "is moving a replica (see `latitude admin moves`)"));
@@ -94,7 +103,7 @@ fn changing(range: RangeId, how: &str) -> Error {
     Error::new(Reason::RangeFrozen, message).retry_after(Duration::from_millis(100))
 }
 
-/// The record of a child that the directory lacks. It prefers the parent's leader.
+/// The record of a child or a merged range that the directory lacks. It prefers the leader of the range that had its first key.
 pub(crate) fn record_of(
     meta: &RangeMeta,
     members: &Configuration,
@@ -102,24 +111,30 @@ pub(crate) fn record_of(
 ) -> Option<RangeRecord> {
     let parent =
         directory.range_at(meta.keyspace, meta.span.start()).filter(|_| meta.is_child())?;
-    let mut voters: Vec<_> = members.voters.last()?.iter().copied().collect();
+    let renewed = |replica: &ReplicaId| ReplicaId { generation: CHILD_GENERATION, ..*replica };
+    let mut voters: Vec<_> = members.voters.last()?.iter().map(renewed).collect();
     voters.sort_by_key(|voter| parent.voters.iter().position(|old| old.node == voter.node));
     Some(RangeRecord {
         id: meta.id,
         epoch: meta.epoch,
         span: meta.span.clone(),
         voters,
-        learners: members.learners.iter().copied().collect(),
+        learners: members.learners.iter().map(renewed).collect(),
         change: Change::default(),
         ..RangeRecord::clone(parent)
     })
 }
 
-/// Writes a child's record unless it has one. A range without a record neither moves nor splits, so every member
-/// writes the same span and replicas.
-pub(super) async fn write_record(kv: &Kv, record: &RangeRecord) -> Result<(), Error> {
-    let deadline = Instant::now() + WRITE_WITHIN;
-    meta::insert_range(kv, record, deadline).await?;
+/// Writes the record of an open child or merged range, unless it has one. A range without a record neither moves nor splits,
+/// so every member writes the same span and replicas. After a merge, the directory here must have its reservation.
+pub(super) async fn write_record(kv: &Kv, range: RangeId) -> Result<(), Error> {
+    let (handle, directory) =
+        (kv.replicas.get(range).ok_or_else(gone)?, kv.cluster.catalog.current());
+    if directory.range(range).is_some() || directory.has_ended(range) {
+        return Ok(());
+    }
+    let record = directory.with_inherited_start(RangeRecord::clone(&handle.record));
+    meta::insert_range(kv, &record, Instant::now() + WRITE_WITHIN).await?;
     kv.cluster.catalog.request_refresh();
     Ok(())
 }

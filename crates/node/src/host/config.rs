@@ -44,6 +44,8 @@ pub struct NodeConfig {
     pub rebalance: bool,
     /// Whether the ranges that this node leads split automatically.
     pub auto_split: bool,
+    /// Whether small and quiet neighbours merge automatically, while this node leads the meta range.
+    pub auto_merge: bool,
     /// When a range is large or hot.
     pub thresholds: Thresholds,
     /// A node that is unreachable for this long counts as lost, and its replicas are replaced.

@@ -15,20 +15,29 @@ pub(crate) enum EventKind {
     Election,
     Move,
     Split,
+    Merge,
     Health,
     Setting,
     Slow,
 }
 
 impl EventKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Election, Self::Move, Self::Split, Self::Health, Self::Setting, Self::Slow];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Election,
+        Self::Move,
+        Self::Split,
+        Self::Merge,
+        Self::Health,
+        Self::Setting,
+        Self::Slow,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Election => "election",
             Self::Move => "move",
             Self::Split => "split",
+            Self::Merge => "merge",
             Self::Health => "health",
             Self::Setting => "setting",
             Self::Slow => "slow",

@@ -81,8 +81,11 @@ pub(crate) fn batch_is_full() -> Error {
 }
 
 pub(crate) fn is_read(reply: &v1::Reply) -> bool {
-    use reply::Result::{Get, GetMany, GetPart, Scan};
-    matches!(reply.result, Some(Get(_) | GetMany(_) | GetPart(_) | Scan(_)))
+    use reply::Result::{DeletePrefix, Get, GetMany, GetPart, Scan};
+    match &reply.result {
+        Some(DeletePrefix(result)) => result.deleted == 0,
+        other => matches!(other, Some(Get(_) | GetMany(_) | GetPart(_) | Scan(_))),
+    }
 }
 
 /// Replaces a reply with an error. The client's session does not advance.

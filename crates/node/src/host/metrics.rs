@@ -105,6 +105,8 @@ impl CommandLabels {
 pub(crate) struct Metrics {
     pub(crate) size_splits: Counter,
     pub(crate) load_splits: Counter,
+    pub(crate) merges: Counter,
+    pub(crate) cancelled_merges: Counter,
     pub(crate) lock_waits: Counter,
     pub(crate) early_finishes: Counter,
     pub(crate) settled_transactions: Counter,
@@ -144,6 +146,8 @@ impl Metrics {
         Self {
             size_splits: Counter::default(),
             load_splits: Counter::default(),
+            merges: Counter::default(),
+            cancelled_merges: Counter::default(),
             lock_waits: Counter::default(),
             early_finishes: Counter::default(),
             settled_transactions: Counter::default(),
@@ -185,6 +189,16 @@ impl Metrics {
             "load_splits",
             "Hot ranges that this node has split",
             self.load_splits.clone(),
+        );
+        registry.register(
+            "merges",
+            "Pairs of ranges that this node has merged",
+            self.merges.clone(),
+        );
+        registry.register(
+            "cancelled_merges",
+            "Attempts to merge that this node has cancelled",
+            self.cancelled_merges.clone(),
         );
         registry.register(
             "transaction_lock_waits",

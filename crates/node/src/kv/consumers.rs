@@ -2,16 +2,14 @@
 
 use bytes::Bytes;
 use latitude_range::{LockOp, Op, Position};
-use latitude_rpc::consumer::{State, is_name, position_parts};
+use latitude_rpc::consumer::{Letter, State, is_name, position_parts};
 use latitude_rpc::pb::v1;
-use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KEY_LEN_MAX, Key, KeySpan, Level, Reason, Timestamp};
+use latitude_types::{Error, KEY_LEN_MAX, Key, KeySpan, Level, Timestamp};
 use prost::Message;
-use tokio::time::Instant;
 
 use super::Kv;
 use super::lookup::CONSUMERS;
-use super::router::route_boxed;
+use super::own_scans::{rows_of, scan};
 
 /// The rows in one scan. After a full page, the remaining dead letters of a consumer are skipped.
 const PAGE_ROWS: u32 = 256;
@@ -21,16 +19,21 @@ pub(crate) struct Consumer {
     pub(crate) keyspace: String,
     pub(crate) is_running: bool,
     pub(crate) is_failing: bool,
+    pub(crate) every_change: bool,
     /// The time from which its lag counts. `None`: it has none.
     pub(crate) behind_since: Option<Timestamp>,
     /// It needs the deletions in each span after its time. Empty if it will get a reset anyway.
     pub(crate) marks: Vec<(KeySpan, Timestamp)>,
+    /// The keys at which its position is divided.
+    pub(crate) bounds: Vec<Vec<u8>>,
 }
 
-pub(super) async fn read_all(kv: &Kv) -> Result<Vec<Consumer>, Error> {
+pub(crate) async fn read_all(kv: &Kv) -> Result<Vec<Consumer>, Error> {
     let (mut consumers, mut locked, mut next) = (Vec::new(), String::new(), Some(Bytes::new()));
     while let Some(start) = next {
-        let page = scan(kv, start).await?;
+        // An eventual read needs no quorum, and wakes no range.
+        let rows = v1::Scan { start, limit: PAGE_ROWS, ..v1::Scan::default() };
+        let page = scan(kv, CONSUMERS, Level::Eventual, rows).await?;
         for row in &page.rows {
             // The keys of a consumer sort as `dead/…`, `lock`, `retry`, `state`.
             match split(&row.key) {
@@ -49,11 +52,12 @@ pub(super) async fn read_all(kv: &Kv) -> Result<Vec<Consumer>, Error> {
 
 /// The keyspace and the keys whose deletions a write in the keyspace `consumers` can hold.
 pub(crate) fn held_by(key: &Key, op: &Op) -> Option<(String, KeySpan)> {
-    let (Op::Put { value }
-    | Op::CompareAndSet { new_value: Some(value), .. }
-    | Op::Lock(LockOp::Take { value })) = op
-    else {
-        return None;
+    let value = match op {
+        Op::Put { value }
+        | Op::CompareAndSet { new_value: Some(value), .. }
+        | Op::Lock(LockOp::Take { value }) => value,
+        Op::Update(update) => update.given()?,
+        _ => return None,
     };
     let (_, "state") = split(key.as_bytes())? else { return None };
     let State { keyspace, prefix, .. } = State::decode(value.clone()).ok()?;
@@ -65,22 +69,17 @@ fn split(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key).ok()?.split_once('/').filter(|(name, _)| is_name(name))
 }
 
-/// An eventual read needs no quorum, and wakes no range.
-async fn scan(kv: &Kv, start: Bytes) -> Result<v1::ScanResult, Error> {
-    let scan = v1::Scan { start, limit: PAGE_ROWS, ..v1::Scan::default() };
-    let command = v1::Command {
-        keyspace: CONSUMERS.into(),
-        level: Level::Eventual.to_wire(),
-        operation: Some(v1::command::Operation::Scan(scan)),
-        ..v1::Command::default()
-    };
-    let started = Instant::now();
-    let (keyspace, request) = kv.parse(&command, started).await?;
-    match route_boxed(kv, &command, &request, &keyspace, started).await?.result {
-        Some(v1::reply::Result::Scan(page)) => Ok(page),
-        Some(v1::reply::Result::Error(error)) => Err(Error::from_wire(error)?),
-        _ => Err(Error::new(Reason::Internal, "unexpected reply type for a scan")),
-    }
+/// One page of a consumer's dead letters, and the start of the next page. The first one has an empty start.
+pub(crate) async fn dead_letters(
+    kv: &Kv,
+    name: &str,
+    start: Bytes,
+) -> Result<(Vec<Letter>, Option<Bytes>), Error> {
+    let all = rows_of(&KeySpan::prefix(format!("{name}/dead/").as_bytes()));
+    let rows = v1::Scan { start: start.max(all.start.clone()), limit: PAGE_ROWS, ..all };
+    let page = scan(kv, CONSUMERS, Level::Strict, rows).await?;
+    let letter = |row: v1::Row| Letter::decode(row.value).ok();
+    Ok((page.rows.into_iter().filter_map(letter).collect(), page.resume))
 }
 
 fn decode(kv: &Kv, name: &str, row: &v1::Row, is_running: bool) -> Option<Consumer> {
@@ -92,9 +91,17 @@ fn decode(kv: &Kv, name: &str, row: &v1::Row, is_running: bool) -> Option<Consum
         keyspace: state.keyspace.chars().filter(char::is_ascii_graphic).take(64).collect(),
         is_running,
         is_failing,
+        every_change: state.every_change,
         behind_since: waiting_since.or((is_failing || !is_running).then_some(stored)),
         marks: marks(kv, &state, stored).unwrap_or_default(),
+        bounds: bounds(&state).unwrap_or_default(),
     })
+}
+
+fn bounds(state: &State) -> Option<Vec<Vec<u8>>> {
+    let position = Position::decode(position_parts(&state.position)?.1).ok()?;
+    let pieces = position.within(position.span());
+    Some(pieces.iter().skip(1).map(|(span, _)| span.start().to_vec()).collect())
 }
 
 fn marks(kv: &Kv, state: &State, stored: Timestamp) -> Option<Vec<(KeySpan, Timestamp)>> {

@@ -73,7 +73,9 @@ impl Request {
 /// Whether the effect or the result of a write depends on the value of its key. The sum after a plain add does not
 /// count, because a transaction does not return it.
 pub(super) fn is_conditional(op: &Op, context: &[OperationId]) -> bool {
-    op.traits().reads_value() && !matches!(op, Op::Add { .. }) || !context.is_empty()
+    op.traits().reads_value() && !matches!(op, Op::Add { .. })
+        || matches!(op, Op::Update(_))
+        || !context.is_empty()
 }
 
 /// The key or the span of a condition.

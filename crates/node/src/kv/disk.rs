@@ -89,15 +89,22 @@ impl Serving<'_> {
         &self,
         read: impl Fn(&Serving<'_>, Pass<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let obstacle = match self.query() {
-            Some(_) => Obstacle::Large,
-            None => match read_cached(|pass| read(self, pass)) {
+        let obstacle = match self.query().is_some() || self.reads_part_of_large_row() {
+            true => Obstacle::Large,
+            false => match read_cached(|pass| read(self, pass)) {
                 Ok(result) => return result,
                 Err(obstacle) => obstacle,
             },
         };
         // Boxed, so that the future of a cached read stays small.
         Box::pin(self.read_base_again(obstacle, read)).await
+    }
+
+    /// Whether it reads a part of a row that was large at the last read. A first pass would copy that row in vain.
+    fn reads_part_of_large_row(&self) -> bool {
+        let Operation::Get { key } = &self.request.operation else { return false };
+        self.request.part.is_some()
+            && self.kv.shared_rows.last_of(self.handle.record.keyspace, key).is_some()
     }
 
     /// The passes of [`Self::read_base`] that follow an obstacle.

@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::hints::{Budget, Due};
 use self::locked::expire_after_locks;
 use self::origins::Origins;
+pub(crate) use self::orphans::drop_hints_of_absent_keys;
 use self::pace::{Pace, Settled};
 use super::{Kv, quorum};
 use crate::kv::deadlines::Wait;
@@ -63,6 +64,8 @@ const IN_FLIGHT_MAX: usize = 4096;
 pub(crate) struct Expirer {
     state: Mutex<State>,
     in_flight: Arc<Semaphore>,
+    /// Held for each chunk that writes the hints of a snapshot, or deletes hints whose rows that may bring back.
+    hinting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -84,7 +87,8 @@ struct State {
 
 impl Default for Expirer {
     fn default() -> Self {
-        Self { state: Mutex::default(), in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        Self { state: Mutex::default(), in_flight, hinting: Default::default() }
     }
 }
 

@@ -224,6 +224,38 @@ pub(crate) async fn compare_and_set(
     set_if(kv, key, expected, Some(row), deadline).await
 }
 
+/// The key of a row and its expected value, where `None` means absent.
+pub(crate) type Condition = (Key, Option<Vec<u8>>);
+
+/// Writes several rows at once, if all conditions hold. Returns whether they were written. A leader of release 0.6 rejects it.
+pub(crate) async fn transact(
+    kv: &Kv,
+    conditions: Vec<Condition>,
+    writes: Vec<(Key, Vec<u8>)>,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let condition = |(key, row): Condition| v1::Condition {
+        key: wire_key(&key),
+        expected: Some(row.map_or(v1::condition::Expected::Exists(false), |row| {
+            v1::condition::Expected::Value(row.into())
+        })),
+    };
+    let write = |(key, row): (Key, Vec<u8>)| {
+        let put = v1::Put { key: wire_key(&key), value: row.into(), ..v1::Put::default() };
+        v1::TransactWrite { ttl_ms: None, operation: Some(v1::transact_write::Operation::Put(put)) }
+    };
+    let operation = Operation::Transact(v1::Transact {
+        conditions: conditions.into_iter().map(condition).collect(),
+        writes: writes.into_iter().map(write).collect(),
+    });
+    let result = execute(kv, operation, deadline).await?;
+    kv.cluster.catalog.request_refresh();
+    match result {
+        Some(reply::Result::Transact(result)) => Ok(result.applied),
+        _ => Err(unexpected_reply()),
+    }
+}
+
 /// Deletes a record unless it has changed.
 pub(crate) async fn delete_unchanged(
     kv: &Kv,
@@ -333,6 +365,6 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
 }
 
 /// Marks the outcome as unknown if an earlier attempt may have taken effect.
-fn with_unknown_outcome(error: Error, unknown: bool) -> Error {
+pub(super) fn with_unknown_outcome(error: Error, unknown: bool) -> Error {
     if unknown { Error { outcome: Outcome::Unknown, ..error } } else { error }
 }

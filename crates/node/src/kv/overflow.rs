@@ -20,11 +20,21 @@ pub(super) fn is_refused(cluster: &Cluster) -> bool {
 /// The error for an add that was not applied.
 pub(super) fn of_add(key: &Key) -> Error {
     let message = format!(
-        "nothing was written, because the sum of the counter \"{}\" would not fit into a signed 64-bit integer: \
-         add an amount that brings it closer to zero, or reset it",
+        "nothing was written, because the sum in \"{}\" would not fit into a signed 64-bit integer: \
+         add an amount that brings it closer to zero, or delete the key",
         key.as_bytes().escape_ascii()
     );
     Error::new(Reason::Overflow, message)
+}
+
+/// The error for an add to a register that holds no integer.
+pub(super) fn of_add_to_text(key: &Key) -> Error {
+    let message = format!(
+        "nothing was written, because the value of \"{}\" is not a 64-bit integer such as -42, without spaces, `+` \
+         or leading zeros: put one first, or delete the key",
+        key.as_bytes().escape_ascii()
+    );
+    Error::new(Reason::TypeMismatch, message).with_remedy()
 }
 
 /// Fails if the reply to a read has a counter beyond 64 bits.
@@ -65,11 +75,15 @@ impl Serving<'_> {
         (has_add && is_refused(&self.kv.cluster)).then(Extension::sum_limit)
     }
 
-    /// Turns the result of a log write that has overflowed into its error.
-    pub(super) fn check_overflow(&self, done: &WriteResult) -> Result<(), Error> {
-        let WriteResult::Overflow { write } = *done else { return Ok(()) };
+    /// Turns the result of a log write with an add that has failed into its error.
+    pub(super) fn check_adds(&self, done: &WriteResult) -> Result<(), Error> {
+        let (write, error): (_, fn(&Key) -> Error) = match *done {
+            WriteResult::Overflow { write } => (write, of_add),
+            WriteResult::NotInteger { write } => (write, of_add_to_text),
+            _ => return Ok(()),
+        };
         Err(match self.request.operation.writes().nth(write as usize) {
-            Some((key, ..)) => of_add(key),
+            Some((key, ..)) => error(key),
             None => latitude_range::Refusal::IdReused.into_error(),
         })
     }

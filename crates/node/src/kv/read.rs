@@ -148,7 +148,9 @@ impl Serving<'_> {
                         v1::reply::Result::Get(v1::GetResult { expiry, ..whole })
                     }
                     Some(names) => {
-                        let part = values::part_result(content, version, meta.value_type, names);
+                        let size = row.map_or(0, |row| reader.count(row)) as u64;
+                        let part =
+                            values::part_result(content, version, meta.value_type, names, size);
                         receipt.version.clone_from(&part.version);
                         v1::reply::Result::GetPart(v1::GetPartResult { expiry, ..part })
                     }

@@ -225,15 +225,20 @@ impl Operation {
         }
     }
 
-    /// Rewords an error of planning for a touch, whose caller has given no condition.
+    /// Rewords an error of planning for a write whose caller has given no condition.
     fn explain(&self, mut error: Error) -> Error {
-        if error.reason == Reason::LevelNotForCondition
-            && matches!(self, Self::Write { op: Op::Touch(_), .. })
-        {
-            error.message =
-                "at causal and eventual, touch and persist work only on registers: use strict or \
-                             sequential, or omit the level"
-                    .to_string();
+        let limit = match self.as_write() {
+            Some((_, Op::Touch(_), _)) => "touch and persist work only on registers",
+            Some((_, Op::Update(update), _)) if update.given().is_some() => {
+                "a write cannot keep its key's expiry"
+            }
+            Some((_, Op::Update(_), _)) => "add works only on counters",
+            _ => return error,
+        };
+        if error.reason == Reason::LevelNotForCondition {
+            error.message = format!(
+                "at causal and eventual, {limit}: use strict or sequential, or omit the level"
+            );
         }
         error
     }

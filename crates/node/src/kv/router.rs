@@ -16,8 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use latitude_consistency::Route;
-use latitude_directory::{Directory, KeyspaceRecord, RangeRecord};
-use latitude_range::{Origin, OriginState};
+use latitude_directory::{Directory, KeyspaceRecord, RELEASE_0_7_LEVEL, RangeRecord};
+use latitude_range::{Op, Origin, OriginState};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -111,7 +111,21 @@ pub(crate) fn parse(
     now: Instant,
 ) -> Result<Request, Error> {
     let id = cluster.id().ok_or_else(|| cluster.not_joined())?;
-    Request::parse(command, keyspace, id, now, cluster.host.config.limits.default_timeout)
+    let timeout = cluster.host.config.limits.default_timeout;
+    let request = Request::parse(command, keyspace, id, now, timeout)?;
+    request.operation.writes().try_for_each(|(_, op, _)| check_enabled(cluster, op))?;
+    Ok(request)
+}
+
+/// Rejects a write whose log entry a node of release 0.6 could not apply.
+pub(super) fn check_enabled(cluster: &Cluster, op: &Op) -> Result<(), Error> {
+    if !matches!(op, Op::Update(_))
+        || cluster.catalog.current().enabled_level() >= RELEASE_0_7_LEVEL
+    {
+        return Ok(());
+    }
+    let message = "an add to a register and a write that keeps the expiry need `latitude admin upgrade finish`";
+    Err(Error::new(Reason::NotEnabled, message).with_remedy())
 }
 
 /// Serves a request at its level. If that level is unavailable, falls back to the weaker ones that the client

@@ -216,7 +216,7 @@ fn prefer_no_quorum(cluster: &Cluster, handle: &Replica, error: Error) -> Error 
 
 /// Converts an error of the range's state: a cache miss, a storage failure, a bug, or a replica that was removed during
 /// the request.
-pub(super) fn internal(error: latitude_range::ApplyError) -> Error {
+pub(crate) fn internal(error: latitude_range::ApplyError) -> Error {
     use latitude_range::ApplyError::{Missing, Storage};
     use latitude_storage::Kind::{Corrupt, Miss};
     let reason = match &error {

@@ -4,7 +4,7 @@
 //! back unchanged. This module limits its size.
 
 use bytes::Bytes;
-use latitude_range::{Cause, Change, Content, Sibling, Value, ValueType, saturated};
+use latitude_range::{Cause, Change, ChangeDetail, Content, Sibling, Value, ValueType, saturated};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, OperationId, OperationKind, Reason, Timestamp, WriteTime};
@@ -58,9 +58,9 @@ pub(crate) fn part_result(
     version: Option<WriteTime>,
     value_type: ValueType,
     names: &[Bytes],
+    size: u64,
 ) -> v1::GetPartResult {
     let (_, found) = to_wire(content.part(value_type, names));
-    let size = content.count() as u64;
     let version = version.filter(|_| size > 0).as_ref().map(ToWire::to_wire);
     v1::GetPartResult { found, size, version, expiry: None }
 }
@@ -112,6 +112,24 @@ pub(crate) fn event(change: &Change, value_type: ValueType, now: Timestamp) -> v
         Cause::Written | Cause::Folded(..) | Cause::Merged => v1::EventKind::Delete,
     });
     event
+}
+
+/// The old value of a kept change, and its place.
+pub(crate) fn change_detail(
+    detail: &ChangeDetail,
+    value_type: ValueType,
+    now: Timestamp,
+) -> v1::ChangeDetail {
+    let old = detail.old.as_ref().map(|old| {
+        let (value, typed) = to_wire(old.content.value(value_type));
+        v1::OldValue {
+            value: value.unwrap_or_default(),
+            typed,
+            version: Some(old.version.to_wire()),
+            expiry: old.expires.map(|expires| expiry(expires, now)),
+        }
+    });
+    v1::ChangeDetail { old, partial: detail.is_partial, index: detail.index }
 }
 
 /// The event that makes a watcher forget keys.

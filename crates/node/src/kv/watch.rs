@@ -14,6 +14,7 @@ mod cursor;
 pub(crate) mod frame;
 mod held;
 pub(crate) mod keeper;
+mod kept;
 mod local;
 pub(crate) mod pace;
 mod passed;
@@ -34,7 +35,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
-use latitude_range::{Position, Since};
+use latitude_range::{KeyState, Position, Since};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KEY_LEN_MAX, KeySpan, Kind, Level, Reason, Timestamp};
@@ -69,6 +70,9 @@ pub(crate) struct Watch {
     kv: Kv,
     keyspace: Arc<KeyspaceRecord>,
     level: Level,
+    every_change: bool,
+    /// The initial content includes the keys that were deleted after this time.
+    deleted_after: Option<Timestamp>,
     has_barrier: bool,
     /// Whether the barrier passes stuck transactions, and those that the cursors have passed.
     passes_stuck: bool,
@@ -105,6 +109,8 @@ struct Unsent {
     /// The spans whose marks have changed.
     marked: BTreeSet<KeySpan>,
     has_new_token: bool,
+    /// Whether it is sent before any poll.
+    is_due: bool,
     bytes: usize,
     scanned: usize,
     /// The highest mark of a poll that has scanned.
@@ -134,17 +140,27 @@ impl Watch {
         }
         let span = KeySpan::from_wire((&request.start, request.end.as_ref()))?;
         let level = Option::<Level>::from_wire(request.level)?.unwrap_or(keyspace.default_level);
-        let since = if request.initial { Since::Start } else { Since::Now };
+        let past = Box::pin(kept::start_of(kv, &keyspace, level, &request)).await?;
+        let since = past.unwrap_or(if request.initial { Since::Start } else { Since::Now });
         let mut position = Position::new(cluster, keyspace.id, span.clone(), since);
-        let mut next = Unsent::default();
+        // A start in the past is relative to now, so the client needs it as a position at once.
+        let mut next = Unsent { is_due: past.is_some(), ..Unsent::default() };
         if !request.position.is_empty() {
             position = resumed(&position, &request.position)?;
         }
+        if position.every_change && !request.every_change {
+            let message = "the position belongs to a watch of every change: ask for that again, as with --every-change";
+            return Err(Error::new(Reason::ArgumentInvalid, message).with_remedy());
+        }
+        let mut deleted_after =
+            (request.deleted_after > 0).then_some(Timestamp(request.deleted_after));
         // A recovery may have lost changes that the client has seen, so the watch begins again.
         if position.cluster != cluster {
             position = Position::new(cluster, keyspace.id, span.clone(), Since::Start);
             next.events.push(values::reset(&span));
+            deleted_after = None;
         }
+        position.every_change = request.every_change;
         position.encodes_unfolded |= !level.writes_through_log();
         let session = match &request.token[..] {
             [] => Token::new(cluster),
@@ -161,6 +177,8 @@ impl Watch {
         )
         .await?;
         Ok(Self {
+            every_change: request.every_change,
+            deleted_after,
             has_barrier: request.barrier,
             passes_stuck: request.pass_stuck_transactions
                 && request.barrier
@@ -176,6 +194,8 @@ impl Watch {
             kv: kv.clone(),
             keyspace,
             level,
+            every_change: false,
+            deleted_after: None,
             has_barrier: false,
             passes_stuck: false,
             passed: Vec::new(),
@@ -227,7 +247,10 @@ impl Watch {
     /// Returns the next frame within a second. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Frame, Error> {
         let directory = self.kv.cluster.catalog.current();
-        directory.keyspace(&self.keyspace.name, Some(self.keyspace.id))?;
+        let keyspace = directory.keyspace(&self.keyspace.name, Some(self.keyspace.id))?;
+        if self.every_change && keyspace.options.keep_changes.is_none() {
+            return Err(kept::not_kept(&keyspace.name));
+        }
         drop(directory);
         if !self.collect_shared().await {
             self.collect().await?;
@@ -262,6 +285,7 @@ impl Watch {
 
     fn has_news(&self) -> bool {
         !self.next.events.is_empty()
+            || self.next.is_due
             || self.next.scanned >= FRAME_BYTES
             || self.catching_up == 0 && !self.sent.is_caught_up
     }
@@ -274,6 +298,7 @@ impl Watch {
             let range = directory.range_at(self.keyspace.id, cursor.span().start());
             if let Some(range) = range {
                 self.divide(&mut cursor, &range.span);
+                self.held.note_inner_bounds(cursor.span(), &range.span, self.position.span());
             }
             let (abort, registration) = AbortHandle::new_pair();
             self.held.on_poll_started(&cursor, abort);
@@ -336,16 +361,24 @@ impl Watch {
     /// Adds the result of a poll to the next frame.
     fn add(&mut self, polled: &Polled) -> Result<(), Error> {
         let (next, now) = (&mut self.next, self.kv.host.clock.estimate());
-        next.events.extend(polled.resets.iter().map(values::reset));
-        for change in &polled.changes {
-            next.bytes += change.size();
-            let event = values::event(change, self.keyspace.value_type, now);
-            if change.size() > poll::MESSAGE_MAX && event.encoded_len() > poll::MESSAGE_MAX {
+        let (value_type, first_event) = (self.keyspace.value_type, next.events.len());
+        for (index, change) in polled.changes.iter().enumerate() {
+            let mut event = values::event(change, value_type, now);
+            let mut bytes = change.size();
+            if let Some(detail) = polled.details.get(index) {
+                bytes += detail.old.as_ref().map_or(0, KeyState::size);
+                event.detail = Some(Box::new(values::change_detail(detail, value_type, now)));
+            }
+            next.bytes += bytes;
+            if bytes > poll::MESSAGE_MAX && event.encoded_len() > poll::MESSAGE_MAX {
                 return Err(poll::too_large(&change.key));
             }
             next.events.push(event);
             next.entries.push(change.commit_ts.time);
         }
+        // The kept changes of a key may precede its gap.
+        let after_kept = first_event + polled.details.len();
+        next.events.splice(after_kept..after_kept, polled.resets.iter().map(values::reset));
         next.scanned += polled.scanned;
         for (span, mark) in &polled.marks {
             next.marked.insert(span.clone());
@@ -380,8 +413,11 @@ impl Watch {
     }
 
     fn take_frame(&mut self) -> Frame {
-        let Unsent { events, shared, marked, has_new_token, scanned, merged_to, .. } =
+        let Unsent { mut events, shared, marked, has_new_token, scanned, merged_to, .. } =
             std::mem::take(&mut self.next);
+        if self.every_change {
+            events.iter_mut().for_each(|event| _ = event.detail.get_or_insert_default());
+        }
         let (position, position_continues) = self.encode_position(&marked);
         let mut token = Bytes::new();
         if has_new_token {

@@ -119,7 +119,8 @@ fn version_of(done: &WriteResult) -> Option<v1::Version> {
         WriteResult::OutOfBounds { .. }
         | WriteResult::Failed { .. }
         | WriteResult::Vote(_)
-        | WriteResult::Overflow { .. } => None,
+        | WriteResult::Overflow { .. }
+        | WriteResult::NotInteger { .. } => None,
     }
 }
 
@@ -142,11 +143,12 @@ fn result_of(op: &Op, done: &WriteResult, lock_time: Duration) -> v1::reply::Res
                 WriteResult::Added { sum, .. } => (true, Some(*sum)),
                 // A local write does not know the sum, and a sum beyond 64 bits is omitted.
                 WriteResult::Written { .. }
-                | WriteResult::Mismatch { .. }
                 | WriteResult::Edited { .. }
                 | WriteResult::Failed { .. }
                 | WriteResult::Vote(_) => (true, None),
-                WriteResult::Overflow { .. } => (false, None),
+                WriteResult::Mismatch { .. }
+                | WriteResult::Overflow { .. }
+                | WriteResult::NotInteger { .. } => (false, None),
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
         }

@@ -8,7 +8,7 @@
 //!
 //! [`closing`](super::closing) makes the periodic requests.
 
-pub(super) mod stored;
+pub(crate) mod stored;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +100,18 @@ impl ClosedTimestamps {
     /// Adds a closed timestamp, which is stored only if a floor needs it.
     pub(super) fn learn(&self, closed: Closed) {
         self.state().times.learn(closed);
+    }
+
+    /// Starts a merged range with the lesser closed timestamp of its halves, which have stopped.
+    pub(crate) fn inherit(&self, halves: &[super::handle::Replica; 2]) {
+        let reached = halves
+            .each_ref()
+            .map(|half| half.closed_timestamps.reached(half.group.applied_position().0));
+        if let [Some(left), Some(right)] = reached {
+            let (time, requested_at) =
+                (left.time.min(right.time), left.requested_at.min(right.requested_at));
+            self.learn(Closed { at: place(LogPosition::default()), time, requested_at });
+        }
     }
 
     /// The closed timestamp that a restart would keep.

@@ -50,6 +50,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) leases: Leases,
     pub(crate) closed_timestamps: ClosedTimestamps,
     pub(crate) inquiry: Mutex<Inquiry>,
+    /// A merge holds back the Prepares of the transactions that begin after this time.
+    pub(super) prepares_held: tokio::sync::watch::Sender<Timestamp>,
     /// The tasks that [`Replica::stop`] aborts.
     pub(crate) tasks: Arc<[AbortHandle]>,
 }

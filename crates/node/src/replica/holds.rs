@@ -24,17 +24,17 @@ pub(crate) struct Holds {
 }
 
 impl Holds {
-    /// The oldest hold on a range whose newest dropped tombstone has the time `dropped`.
+    /// The oldest hold on a range. `is_intact` returns whether it has dropped no tombstone of some keys after a time.
     pub(crate) fn oldest(
         &self,
         keyspace: KeyspaceId,
         range: &KeySpan,
-        dropped: Timestamp,
+        is_intact: impl Fn(&KeySpan, Timestamp) -> bool,
     ) -> Option<Timestamp> {
         let marks = self.marks.get(&keyspace).into_iter().flatten();
         // An older mark gets a reset anyway. So an abandoned position holds nothing once it has reached the limit.
-        let useful =
-            marks.filter(|(span, mark)| *mark >= dropped && span.intersection(range).is_some());
+        let useful = marks
+            .filter(|(span, mark)| span.intersection(range).is_some() && is_intact(span, *mark));
         useful.map(|(_, mark)| *mark).chain(self.unknown_since).min()
     }
 }
@@ -67,11 +67,12 @@ mod tests {
             (16, b"a", 8, None),
             (17, b"a", 0, None),
         ] {
-            let found =
-                holds.oldest(KeyspaceId(keyspace), &KeySpan::prefix(prefix), Timestamp(dropped));
+            let found = holds.oldest(KeyspaceId(keyspace), &KeySpan::prefix(prefix), |_, mark| {
+                mark >= Timestamp(dropped)
+            });
             assert_eq!(found, oldest.map(Timestamp), "{keyspace} {prefix:?} {dropped}");
         }
         holds.unknown_since = Some(Timestamp(1));
-        assert_eq!(holds.oldest(KeyspaceId(17), &KeySpan::all(), Timestamp(9)), Some(Timestamp(1)));
+        assert_eq!(holds.oldest(KeyspaceId(17), &KeySpan::all(), |_, _| false), Some(Timestamp(1)));
     }
 }

@@ -15,9 +15,10 @@
 //! also stores the directory's version, and an older directory changes nothing.
 //!
 //! Versions are indexes in the meta range's log, and range ids are never reused. So a range that is missing
-//! from a directory at or above the stored version was dropped permanently. The exception is the child of a
-//! split, whose replicas exist before its record. The reconciler keeps those.
+//! from a directory at or above the stored version was dropped permanently. The exceptions are the child of a
+//! split and a merged range, whose replicas exist before their records, and the halves of a merge. The reconciler keeps those.
 
+use latitude_range::Freeze;
 use std::collections::BTreeMap;
 
 use latitude_directory::{Directory, RangeRecord};
@@ -136,10 +137,30 @@ impl StoredReplicas {
 
     /// Records that this directory deletes a replica.
     pub(crate) fn stage_delete(&self, range: RangeId, directory: &Directory, batch: &mut Batch) {
-        batch.delete(Column::Node, key::node::replica(range));
-        batch.delete(Column::Node, key::node::garbage(range));
-        batch.delete(Column::Node, key::node::closed(range));
+        stage_removal(range, batch);
         self.stage_version(directory, batch);
+    }
+
+    /// Whether the store has recorded the version of a directory.
+    pub(crate) fn has_version(view: &dyn View) -> bool {
+        view.get(Column::Node, &key::node::directory()).is_ok_and(|row| row.is_some())
+    }
+
+    /// Makes [`Self::stage_merge`] record at least this version.
+    pub(crate) fn raise_version(&mut self, version: u64) {
+        self.changed_by = self.changed_by.max(Some(version));
+    }
+
+    /// Records that a merge deletes its halves. The version must have their reservation, or an older directory would create
+    /// them again.
+    pub(crate) fn stage_merge(&self, freeze: &Freeze, batch: &mut Batch) {
+        [freeze.left, freeze.right].into_iter().for_each(|half| stage_removal(half, batch));
+        let version = self.changed_by.filter(|version| *version >= freeze.directory_version);
+        batch.put(
+            Column::Node,
+            key::node::directory(),
+            version.expect("the caller has raised it").to_be_bytes().to_vec(),
+        );
     }
 
     /// Records the version of a directory that creates or deletes replicas.
@@ -157,6 +178,12 @@ impl StoredReplicas {
 /// In both cases the node may have unfolded writes of the range.
 pub(crate) fn is_kept(stored: ReplicaId, record: &RangeRecord) -> bool {
     record.held().any(|held| held.node == stored.node && held.generation <= stored.generation)
+}
+
+fn stage_removal(range: RangeId, batch: &mut Batch) {
+    for row in [key::node::replica, key::node::garbage, key::node::closed] {
+        batch.delete(Column::Node, row(range));
+    }
 }
 
 /// Records that the store holds a replica.

@@ -223,9 +223,15 @@ impl Streams {
         self.state().checkpoint.leave(range);
     }
 
+    /// Keeps checkpoints from starting until the result is dropped.
+    pub(crate) async fn pause_checkpoints(&self) -> impl Send {
+        self.inner.births.read().await
+    }
+
     /// Persists the progress since the last checkpoint. Later pulls report it.
     async fn persist(&self, logs: BTreeMap<RangeId, CommitTimestamp>) -> Result<(), Error> {
         let (shown, dirty, logs, batch) = {
+            let _no_birth = self.inner.births.write().await;
             let mut state = self.state();
             let state = &mut *state;
             let Checkpoint { persisted, received, dirty, .. } = &mut state.checkpoint;
@@ -428,7 +434,7 @@ fn origin_ts(row: &[u8]) -> Result<Timestamp, String> {
 const WATERMARK_LEN: usize = 4 + 8;
 
 /// Encodes each origin (4 bytes) and its watermark (8 bytes), big-endian.
-fn encode_watermarks(watermarks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
+pub(super) fn encode_watermarks(watermarks: impl Iterator<Item = (NodeId, Timestamp)>) -> Vec<u8> {
     let mark = |(origin, up_to): (NodeId, Timestamp)| {
         origin.0.to_be_bytes().into_iter().chain(up_to.0.to_be_bytes())
     };

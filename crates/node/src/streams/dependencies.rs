@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use latitude_consistency::{RequiredEntries, required_entries};
-use latitude_directory::{Directory, RangeRecord};
+use latitude_directory::Directory;
 use latitude_range::Origin;
-use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan};
+use latitude_types::{CommitTimestamp, Dependencies};
 
 use super::{Streams, unfinished};
 use crate::replica::Replicas;
@@ -28,24 +28,14 @@ pub(crate) fn demand_of(
     deps: &Dependencies,
 ) -> CommitTimestamp {
     let directory = replicas.cluster.catalog.current();
-    let shares_keys = |range| match directory.range(range) {
-        Some(record) => Some(may_be_child(record) && has_start(handle, record)),
+    let shares_keys = |range| match directory.lineage(range) {
+        Some(lineage) => Some(handle.precedes(lineage)),
         None if directory.was_range_dropped(range) => Some(false),
         None => replicas.get(range).map(|_| false),
     };
     let RequiredEntries { own, floor } =
         required_entries(deps, handle.record.keyspace, handle.id(), shares_keys);
     own.max(floor).max(handle.home_floor(&directory, &deps.floors))
-}
-
-/// Whether another range may once have had the keys of this one.
-fn may_be_child(record: &RangeRecord) -> bool {
-    record.epoch != Epoch(1)
-}
-
-/// Whether a replica has the first key of a range. That key never changes.
-fn has_start(handle: &Replica, record: &RangeRecord) -> bool {
-    handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
 }
 
 /// The logs of this node's replicas, for checking many dependency sets against one directory.
@@ -66,35 +56,22 @@ impl<'a> Logs<'a> {
     fn unmet(&self, deps: &Dependencies) -> Vec<Replica> {
         let (mut unmet, mut floors) = (Vec::new(), deps.floors.clone());
         for entry in &deps.log {
-            // At most one replica on this node has the entry's keys (INV-10).
-            let holder = self.replicas.get(entry.range).or_else(|| {
-                let Some(record) = self.directory.range(entry.range) else {
-                    // An unknown range may have split off any replica (pitfall B11).
-                    if !self.directory.was_range_dropped(entry.range) {
-                        floors.raise_common(entry.commit_ts);
-                    }
-                    return None;
-                };
-                self.unsplit_parent(record)
-            });
-            unmet.extend(holder.filter(|handle| !handle.has_entries_up_to(entry.commit_ts)));
+            let is_behind = |handle: &Replica| !handle.has_entries_up_to(entry.commit_ts);
+            if let Some(handle) = self.replicas.get(entry.range) {
+                unmet.extend(Some(handle).filter(is_behind));
+            } else if let Some(lineage) = self.directory.lineage(entry.range) {
+                unmet.extend(
+                    self.replicas.ancestors(&self.directory, lineage).into_iter().filter(is_behind),
+                );
+            } else if !self.directory.was_range_dropped(entry.range) {
+                // An unknown range may descend from any replica (pitfall B11).
+                floors.raise_common(entry.commit_ts);
+            }
         }
         unmet.extend(self.replicas.below(&floors));
         unmet.sort_by_key(Replica::id);
         unmet.dedup_by_key(|handle| handle.id());
         unmet
-    }
-
-    /// The nearest preceding replica on this node, if it still has the range's keys because it has not applied the split.
-    fn unsplit_parent(&self, record: &RangeRecord) -> Option<Replica> {
-        if !may_be_child(record) {
-            return None;
-        }
-        let below = KeySpan::new(&[], Some(record.span.start()))?;
-        let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
-        below
-            .find_map(|other| self.replicas.get(other.id))
-            .filter(|handle| has_start(handle, record))
     }
 }
 
@@ -149,6 +126,7 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
             changed = &mut leadership => {
                 let Ok(now) = changed else { return };
                 leadership.set(next_leadership(now));
+                replicas.check_merge(&handle);
                 replicas.changes.record(handle.id());
             }
             changed = configuration.changed() => {
@@ -170,6 +148,9 @@ pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handl
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
                     // The range has split, and the child may already belong on other nodes.
                     replicas.reconcile.notify_one();
+                }
+                if known.merging != now.merging {
+                    replicas.check_merge(&handle);
                 }
                 known = now;
                 streams.advance_visible(&replicas);

@@ -93,7 +93,7 @@ struct FoldState {
 /// How much of a proposal was folded.
 enum Reach {
     Whole,
-    /// It stopped at a key that was locked while it was in flight, or it followed such a proposal.
+    /// It stopped at a key that was locked while it was in flight or in a full entry, or it followed such a proposal.
     Part,
 }
 
@@ -376,7 +376,8 @@ fn propose(handle: &Replica, segments: Vec<Segment>) -> BoxFuture<'static, Resul
     Box::pin(async move {
         applied.await?;
         let has_stopped = handle.group.summary().is_some_and(|summary| {
-            summary.meta.has_had_locks() && !has_folded(&summary.meta.origins, &ends)
+            (summary.meta.has_had_locks() || summary.meta.rules.keeps_changes)
+                && !has_folded(&summary.meta.origins, &ends)
         });
         Ok(if has_stopped { Reach::Part } else { Reach::Whole })
     })

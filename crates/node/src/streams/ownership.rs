@@ -27,7 +27,7 @@ pub(super) enum Owner {
     Gap {
         /// The store has all of this node's own deltas above this origin timestamp.
         own_above: Option<Timestamp>,
-        /// The parent's watermarks at the time of the split.
+        /// The watermarks of the range that had the keys, when it lost them.
         watermarks: Vec<(NodeId, Timestamp)>,
     },
 }
@@ -124,6 +124,25 @@ impl Streams {
     }
 }
 
+/// The watermarks that hold for all these owners. `None` unless they are all gaps.
+fn lesser_watermarks(owners: &[&Owner]) -> Option<Vec<(NodeId, Timestamp)>> {
+    let mut lesser: Option<Vec<(NodeId, Timestamp)>> = None;
+    for owner in owners {
+        let Owner::Gap { watermarks, .. } = owner else { return None };
+        let lower = |(origin, held): (NodeId, Timestamp)| {
+            watermarks
+                .iter()
+                .find(|(of, _)| *of == origin)
+                .map(|(_, other)| (origin, held.min(*other)))
+        };
+        lesser = Some(lesser.map_or_else(
+            || watermarks.clone(),
+            |so_far| so_far.into_iter().filter_map(lower).collect(),
+        ));
+    }
+    lesser
+}
+
 impl State {
     pub(super) fn owner(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<&Owner> {
         match at {
@@ -144,10 +163,13 @@ impl State {
         if let Some(Owner::Range(parent)) = self.holdings.owners().at(keyspace, span.start()) {
             self.shrink(*parent, span.start());
         }
-        if let Some([Owner::Gap { watermarks, .. }]) =
-            self.holdings.owners().covering(keyspace, span).as_deref()
+        if let Some(watermarks) = self
+            .holdings
+            .owners()
+            .covering(keyspace, span)
+            .and_then(|owners| lesser_watermarks(&owners))
         {
-            self.checkpoint.inherit(range, watermarks);
+            self.checkpoint.inherit(range, &watermarks);
         }
         let fills_gap = self.holdings.owners().overlapping(keyspace, span).next().is_some();
         self.holdings.set_owner(keyspace, span, Owner::Range(range));
@@ -169,13 +191,26 @@ impl State {
         let halves = KeySpan::new(span.start(), Some(end)).zip(KeySpan::new(end, span.end()));
         let Some((parent, child)) = halves else { return };
         *span = parent;
+        let keyspace = *keyspace;
+        self.move_to_gap(range, keyspace, &child);
+    }
+
+    /// Moves all keys of a range that has merged into a gap.
+    pub(super) fn give_up_keys(&mut self, range: RangeId) {
+        if let Some((keyspace, span)) = self.keys.remove(&range) {
+            self.move_to_gap(range, keyspace, &span);
+        }
+    }
+
+    /// `keys` are the upper keys of the range, or all.
+    fn move_to_gap(&mut self, range: RangeId, keyspace: KeyspaceId, keys: &KeySpan) {
         let own_above = self.holdings.own_above(range);
         self.holdings.set_owner(
-            *keyspace,
-            &child,
+            keyspace,
+            keys,
             Owner::Gap { own_above, watermarks: self.watermarks.of_range(range).collect() },
         );
-        let moved = self.overlays.get_mut(&range).map(|overlay| overlay.split_off(end));
+        let moved = self.overlays.get_mut(&range).map(|overlay| overlay.split_off(keys.start()));
         moved.into_iter().flatten().for_each(|delta| self.unclaimed.insert(delta));
         self.row_index.share(range, NOWHERE);
         // A refusal may have concerned the child's keys. No fold of this range would then clear it.

@@ -19,13 +19,22 @@ impl Streams {
     ///
     /// The caller has called [`Streams::track_members`], and clients cannot write to the replica yet.
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
-        let mut state = self.state();
+        self.open_in(&mut self.state(), range, origins, is_new);
+    }
+
+    pub(super) fn open_in(
+        &self,
+        state: &mut State,
+        range: RangeId,
+        origins: &Arc<Origins>,
+        is_new: bool,
+    ) {
         state.claim(range, origins.keyspace, &origins.span);
         state.passive.insert(range);
         if is_new || self.is_origin(origins) {
             // An earlier incarnation may have deleted any folded delta.
             state.holdings.keep_own_above(range, folded_of(origins, self.inner.node));
-            self.join_streams(&mut state, range, origins);
+            self.join_streams(state, range, origins);
         } else {
             // The other members follow this node as a newcomer. The deltas of its earlier admissions are below its base.
             state.holdings.keep_own_above(range, origins.commit_ts.time);
@@ -154,7 +163,12 @@ impl Streams {
     /// Discards the state of a replica that has left this node. Its deltas stay until [`Self::on_deleted`], because
     /// the replica could open again after a crash.
     pub(crate) fn close_range(&self, range: RangeId) {
-        let mut state = self.state();
+        self.close_in(&mut self.state(), range);
+        self.delete_watermarks(range);
+        self.notify();
+    }
+
+    pub(super) fn close_in(&self, state: &mut State, range: RangeId) {
         state.undeleted.insert(range);
         state.overlays.close(range);
         state.flow_control.forget(range);
@@ -175,9 +189,6 @@ impl Streams {
         state.checkpoint.leave(range);
         let last = state.frontier.last();
         state.row_index.leave(self.inner.node, range, last);
-        drop(state);
-        self.delete_watermarks(range);
-        self.notify();
     }
 
     /// Records that the deletion of a closed replica is in the write-ahead log.
@@ -207,6 +218,10 @@ impl Streams {
             return;
         }
         self.control_flow(state, range, origins);
+        if origins.merging.is_some_and(|merging| merging.freeze().is_some()) {
+            // No fold will bring credit before the merge ends.
+            state.flow_control.forget(range);
+        }
         let State { overlays, folded, stopped, removed, .. } = state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
         let before = folded.insert(range, Arc::clone(origins));

@@ -83,8 +83,9 @@ async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
             0 => (origin, ranges),
             relay => relays[relay - 1].clone(),
         };
-        let skipped = refusals.remove(&via).unwrap_or_default();
+        let mut skipped = refusals.remove(&via).unwrap_or_default();
         ranges.retain(|range| !skipped.contains(range));
+        streams.begin_subscription(origin, &mut ranges, &mut skipped);
         attempt += 1;
         if !ranges.is_empty() {
             let (left_out, splits) = (skipped.clone(), streams.state().splits);

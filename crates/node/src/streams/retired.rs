@@ -16,6 +16,7 @@ impl Streams {
             let mut state = self.state();
             state.checkpoint.forget_retired(retired);
             state.followers.retain(stays);
+            state.subscribed.retain(|node, _| stays(node));
             state.followed.retain(|node, _| stays(node));
             state.used_admissions.retain(|node, _| stays(node));
             state.refused_below.retain(|(node, _), _| stays(node));

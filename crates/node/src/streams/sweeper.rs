@@ -16,13 +16,17 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::{BackgroundBudget, LeaderToken, Summary, Work};
-use latitude_range::{Body, Reader, Sweep, SweepCursor, SweepPlan, SweepStep};
+use latitude_directory::{Directory, KeyspaceRecord, PurgeStep};
+use latitude_range::{
+    Body, KeepChanges, RangeMeta, Reader, Sweep, SweepCursor, SweepPlan, SweepStep,
+};
 use latitude_storage::{Lane, Tier, offload};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Streams;
+use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::replica::Replicas;
 use crate::replica::handle::Replica;
@@ -32,7 +36,7 @@ use crate::replica::quiescence::Visits;
 /// How often to check whether a range needs a sweep.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two scans of a pass, so that the reads do not slow down requests.
-const PACE: Duration = Duration::from_millis(10);
+pub(crate) const PACE: Duration = Duration::from_millis(10);
 /// The timeout for a proposal, or for the fold of an idle origin.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,6 +48,8 @@ struct SweepState {
     waiting: bool,
     /// Whether a scan has had a hold. The cursor may then wait for days, also after the hold has ended.
     was_held: bool,
+    /// The range's time to keep changes at the last step. The cursor may wait for its end.
+    keep_changes_ms: u64,
 }
 
 /// The reasons to keep the tombstones of a range for longer than ten minutes.
@@ -89,6 +95,7 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
     });
     let mut visits = Visits::default();
     let mut pending = FuturesUnordered::new();
+    let mut purge_time = None;
     loop {
         let in_pass = |sweeps: &SweepState| sweeps.cursor.is_in_pass() && !sweeps.waiting;
         let pause = if ranges.values().any(in_pass) { PACE } else { POLL_INTERVAL };
@@ -100,7 +107,18 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             }
             () = sleep(pause) => {}
         }
-        let stable = streams.stable_or_retired(&replicas.cluster.catalog.current());
+        let directory = replicas.cluster.catalog.current();
+        let draining = directory.purges().running.filter(|purge| purge.step >= PurgeStep::Drain);
+        if let Some(purge) = draining.filter(|purge| purge_time != Some(purge.time)) {
+            // The next key of a pass may be one that the purge has dropped, and an entry would store it again.
+            ranges.values_mut().for_each(|sweeps| sweeps.cursor = SweepCursor::default());
+            purge_time = Some(purge.time);
+        }
+        let stable = streams.stable_or_retired(&directory);
+        let keep_changes: Vec<_> = directory
+            .keyspaces()
+            .filter(|keyspace| keyspace.options.keep_changes.is_some())
+            .collect();
         let mut handles = visits.next(&replicas);
         // A pass only reads until it finds a row to remove, so its range may be quiescent and absent from
         // `visits`.
@@ -121,13 +139,29 @@ pub(crate) async fn run(streams: Streams, replicas: Arc<Replicas>) {
             if sweeps.waiting {
                 continue;
             }
-            if let Some(step) = sweeps.step(&streams, &replicas, &scanner, &handle, &stable) {
+            let keyspace =
+                keep_changes.iter().find(|keyspace| keyspace.id == handle.record.keyspace);
+            let setting = keep_changes_of(&replicas.cluster, &directory, keyspace.map(|it| &***it));
+            if let Some(step) =
+                sweeps.step(&streams, &replicas, &scanner, &handle, (&stable, setting))
+            {
                 sweeps.waiting = true;
                 pending.push(async move { (range, token, step.await) });
             }
         }
         ranges.retain(|range, _| replicas.get(*range).is_some());
     }
+}
+
+/// The time for which a keyspace keeps its changes, according to a directory.
+pub(crate) fn keep_changes_of(
+    cluster: &Cluster,
+    directory: &Directory,
+    keyspace: Option<&KeyspaceRecord>,
+) -> KeepChanges {
+    let time = keyspace.and_then(|keyspace| keyspace.options.keep_changes).unwrap_or_default();
+    let incarnation = cluster.id().map_or(0, |id| id.incarnation);
+    KeepChanges { ms: time.as_millis() as u64, directory: (incarnation, directory.version()) }
 }
 
 fn settle(
@@ -149,6 +183,26 @@ fn settle(
 }
 
 impl SweepState {
+    /// Whether the directory has a newer time to keep changes than the range. Restarts the cursor if that of the range has
+    /// changed.
+    fn lacks_setting(
+        &mut self,
+        replicas: &Replicas,
+        meta: &Arc<RangeMeta>,
+        wanted: KeepChanges,
+    ) -> bool {
+        let own = match meta.rules.keeps_changes || wanted.ms > 0 {
+            true => Reader::with_meta(Arc::clone(meta), &*replicas.host.engine).keep_changes(),
+            false => Ok(KeepChanges::default()),
+        };
+        // The next scan reports an unreadable row.
+        let Ok(own) = own else { return false };
+        if std::mem::replace(&mut self.keep_changes_ms, own.ms) != own.ms {
+            self.cursor = SweepCursor::default();
+        }
+        own.ms != wanted.ms && own.directory < wanted.directory
+    }
+
     /// Starts the cursor's next step, if there is one.
     fn step(
         &mut self,
@@ -156,13 +210,25 @@ impl SweepState {
         replicas: &Replicas,
         scanner: &Arc<Scanner>,
         handle: &Replica,
-        stable: &OriginTimestamps,
+        (stable, setting): (&OriginTimestamps, KeepChanges),
     ) -> Option<BoxFuture<'static, Outcome>> {
         let now = replicas.host.clock.estimate();
         let Summary { meta, garbage, .. } = handle.group.summary()?;
         let handle = handle.clone();
+        if self.lacks_setting(replicas, &meta, setting) {
+            return Some(Box::pin(async move {
+                drop(
+                    timeout(TIMEOUT, handle.proposer.propose_entry(Body::KeepChanges(setting)))
+                        .await,
+                );
+                Outcome::Done
+            }));
+        }
         let hold = garbage.span.as_ref().and_then(|_| {
-            replicas.holds.lock().oldest(meta.keyspace, &meta.span, meta.gc_commit_ts.time)
+            let base = Reader::with_meta(Arc::clone(&meta), &*replicas.host.engine);
+            // An unreadable row must not end a hold.
+            let is_intact = |keys: &_, mark| base.has_deletions_after(keys, mark).unwrap_or(true);
+            replicas.holds.lock().oldest(meta.keyspace, &meta.span, is_intact)
         });
         if self.was_held && hold.is_none() {
             (self.cursor, self.was_held) = (SweepCursor::default(), false);

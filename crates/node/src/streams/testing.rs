@@ -61,6 +61,7 @@ pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> 
         keyspace: keyspace(range),
         span: KeySpan::all(),
         epoch: Epoch(1),
+        merging: None,
         list: folded.iter().map(origin).collect(),
     })
 }

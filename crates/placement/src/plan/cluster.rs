@@ -24,6 +24,8 @@ pub struct Cluster {
     pub splits_for_moves: bool,
     /// The measured round trips between regions.
     pub round_trips: RoundTrips,
+    /// The neighbours that are due to merge. No two pairs share a range.
+    pub due_pairs: Vec<super::Pair>,
 }
 
 /// A node.

@@ -1,7 +1,7 @@
 //! Finds a range that must split because it is too large for a move.
 //!
 //! A keyspace has few large ranges. A new node may then get no fair share of them, or lack the disk for one.
-//! Ranges never merge, so this rule is the last resort: it names one range, and only while nothing moves. It
+//! More ranges cost CPU, so this rule is the last resort: it names one range, and only while nothing moves. It
 //! prefers the smallest range, which yields a suitable piece with the fewest splits. It stops at the base of the
 //! size limit.
 

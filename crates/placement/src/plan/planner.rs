@@ -195,6 +195,20 @@ impl<'a> Planner<'a> {
         self.busy.insert(id);
     }
 
+    /// Leaves the range unchanged for all later reasons.
+    pub(super) fn hold(&mut self, id: RangeId) {
+        self.busy.insert(id);
+    }
+
+    /// Whether a change has started in this round, or waits for capacity.
+    pub(super) fn has_required_work(&self) -> bool {
+        self.has_waiting_change || !self.plan.next.is_empty()
+    }
+
+    pub(super) fn merge(&mut self, pair: super::Pair) {
+        self.plan.merges.push(pair);
+    }
+
     pub(super) fn block(&mut self, range: RangeId, reason: Reason, why: String) {
         self.plan.blocked.push(Blocked { range, reason, why });
     }

@@ -8,6 +8,7 @@ mod central;
 mod gain;
 mod homes;
 mod load;
+mod merge;
 mod pieces;
 mod properties;
 mod repair;

@@ -129,6 +129,19 @@ fn readers_share_a_row_only_if_their_snapshots_have_the_same_one() {
 }
 
 #[test]
+fn the_count_of_a_shared_row_follows_its_writes_and_a_small_row_is_forgotten() {
+    let (mut store, shared) = (Store::new(ValueType::Set), SharedRows::default());
+    for (op, count) in [(add(LARGE), LARGE), (add(LARGE + 1), LARGE + 1), (Op::Delete, 0)] {
+        store.write("k", op);
+        let reader = store.reader().decoding(Decoder::Shared(&shared));
+        for _ in 0..2 {
+            assert_eq!(reader.count(&reader.get_shared(&key("k")).unwrap().unwrap()), count);
+        }
+        assert_eq!(shared.last_of(KeyspaceId(16), &key("k")).is_some(), count > 0);
+    }
+}
+
+#[test]
 fn a_local_write_removes_the_same_ids_without_a_copy_of_the_set() {
     let (mut store, shared) = (Store::new(ValueType::Set), SharedRows::default());
     store.write("k", add(LARGE));

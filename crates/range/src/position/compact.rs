@@ -25,6 +25,7 @@ enum SinceStep {
     Now,
     Start,
     After(Step),
+    Past(Step),
 }
 
 /// A time: its milliseconds after an earlier one, and its counter.
@@ -98,6 +99,7 @@ pub(super) fn encode(marks: &BTreeMap<Vec<u8>, Mark>) -> Vec<Difference> {
                 Since::Now => SinceStep::Now,
                 Since::Start => SinceStep::Start,
                 Since::After(time) => SinceStep::After(Step::between(previous.time, time)),
+                Since::Past(time) => SinceStep::Past(Step::between(previous.time, time)),
             },
             seen: OriginSteps::between(&previous.seen, &mark.seen),
             unfolded: OriginSteps::between(&previous.unfolded, &mark.unfolded),
@@ -117,6 +119,7 @@ pub(super) fn decode(differences: Vec<Difference>) -> Option<BTreeMap<Vec<u8>, M
                 SinceStep::Now => Since::Now,
                 SinceStep::Start => Since::Start,
                 SinceStep::After(step) => Since::After(step.after(previous.time)?),
+                SinceStep::Past(step) => Since::Past(step.after(previous.time)?),
             },
             seen: OriginSteps::after(seen, &previous.seen)?,
             unfolded: OriginSteps::after(unfolded, &previous.unfolded)?,

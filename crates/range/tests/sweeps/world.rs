@@ -726,6 +726,7 @@ fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Checked {
     let can_drop = |time: Timestamp| least >= time.plus_ms(LIFETIME_MS);
     let lost = replica.lose(|kind, row| match kind {
         RowKind::Id(id) => can_drop(id.birth),
+        RowKind::Change(_) => false,
         RowKind::Value => {
             ValueRow::decode(row).is_ok_and(|row| !row.exists() && can_drop(row.commit_ts.time))
         }

@@ -75,6 +75,7 @@ fn the_layout_of_a_claim_never_changes() {
 fn the_layouts_of_a_sum_limit_and_of_its_result_never_change() {
     assert_eq!(hex_of(&Extension::sum_limit()), "1900");
     assert_eq!(hex_of(&WriteResult::Overflow { write: 3 }), "0703");
+    assert_eq!(hex_of(&WriteResult::NotInteger { write: 3 }), "0803");
 }
 
 #[test]

@@ -2,12 +2,15 @@
 
 mod early_finish;
 mod history;
+mod kept;
 mod layout;
 mod lives;
 mod locks;
+mod merges;
 mod overflow;
 mod spans;
 mod store;
+mod updates;
 mod walks;
 
 use latitude_range::{

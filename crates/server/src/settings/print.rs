@@ -28,7 +28,7 @@ pub(crate) fn to_toml(options: &StartOptions) -> String {
             let comment = if options.explicit.contains(name) { "" } else { "# " };
             if name == "split_size" && !comment.is_empty() {
                 // No value stands for this default.
-                text += "# The default grows to 16GiB once a keyspace has one range per node. A value that you set is fixed.\n";
+                text += "# The default grows to 16GiB once every node has a replica of the keyspace. A value that you set is fixed.\n";
             }
             text += &format!("{comment}{key} = {value}\n");
         }

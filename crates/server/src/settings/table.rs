@@ -70,17 +70,24 @@ settings! {
 
         /// Split large and hot ranges automatically
         ///
-        /// A hot range splits only if CPU limits it and another node has CPU to spare. Ranges never merge. The leader
-        /// of a range uses its own node's value, so set the same value on every node. `latitude admin rebalancer
-        /// pause` pauses the splits in a running cluster.
+        /// A hot range splits only if CPU limits it and another node has CPU to spare. The leader of a range uses its own
+        /// node's value, so set the same value on every node. `latitude admin rebalancer pause` pauses the splits in a
+        /// running cluster.
         auto_split: bool { value: "BOOL", default: "true" }
+
+        /// Merge small and quiet neighbouring ranges automatically
+        ///
+        /// Two ranges merge once they have been below half of the limits for a split for ten load windows. The bounds of
+        /// homes, of manual splits and of --split-at stay. Set the same value on every node. `latitude admin rebalancer
+        /// pause` pauses the merges in a running cluster.
+        auto_merge: bool { value: "BOOL", default: "true" }
 
         /// Split a range whose size on disk exceeds this
         ///
         /// Any value that you set, even 512MiB, is a fixed limit. The size omits the node's writes that are still in memtables.
         split_size: ByteCount {
             value: "BYTES",
-            default: "512MiB until a keyspace has one range per node, then 16GiB" => ByteCount::mib(512),
+            default: "512MiB while some node lacks the keyspace, then 16GiB" => ByteCount::mib(512),
             bounds: "1MiB"..="1TiB",
         }
 

@@ -35,6 +35,10 @@ impl Kept {
         self.segments.contains_key(&number)
     }
 
+    pub(super) fn release_below(&mut self, number: u64) {
+        self.segments = self.segments.split_off(&number);
+    }
+
     /// Releases the oldest segments that do not fit on a disk with `free` free bytes.
     pub(super) fn fit(&mut self, options: &Options, free: u64) {
         // Leave the space to move their values.

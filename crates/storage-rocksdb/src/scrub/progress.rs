@@ -11,7 +11,7 @@ use latitude_storage::Column;
 use latitude_storage::scrub::Replicas;
 use latitude_types::{Generation, RangeId};
 
-const NAME: &str = "SCRUB";
+pub(crate) const NAME: &str = "SCRUB";
 
 #[derive(Clone, PartialEq, Default, Debug)]
 pub(super) struct Progress {

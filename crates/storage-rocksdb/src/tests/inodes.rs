@@ -174,6 +174,22 @@ fn a_program_that_takes_each_freed_inode_gets_only_three_and_the_journal_continu
 }
 
 #[test]
+fn the_reserve_serves_on_a_disk_that_does_not_report_freed_inodes() {
+    let Some(disk) = Disk::mount(400) else { return };
+    drop(disk.open().unwrap());
+    disk.take_inodes();
+    let size = Options::default().reserve_files;
+    let mut reserve = reserve::Reserve::open(&disk.store(), size).unwrap();
+    reserve.report = |_| 0;
+    assert!(reserve.lend().is_some());
+    disk.take_inodes();
+    assert!(reserve.lend().is_some());
+    assert_eq!(disk.reserved(), size - 32);
+    reserve.release_for_start();
+    assert_eq!(disk.reserved(), 0);
+}
+
+#[test]
 fn a_program_that_creates_a_file_now_and_then_prevents_no_loan() {
     let Some(disk) = Disk::mount(400) else { return };
     let engine = disk.open().unwrap();

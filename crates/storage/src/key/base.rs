@@ -1,11 +1,16 @@
 //! The rows of a user key, in the column `Base`.
 
-use latitude_types::{ClientId, Key, KeySpan, KeyspaceId, OperationId, OperationKind, Timestamp};
+use std::ops::RangeInclusive;
+
+use latitude_types::{
+    ClientId, Key, KeySpan, KeyspaceId, OperationId, OperationKind, RangeId, Timestamp,
+};
 
 use super::{Span, done, escape, take};
 
 const VALUE: u8 = 1;
 const ID: u8 = 2;
+const CHANGE: u8 = 6;
 
 const KIND_LOG: u8 = 1;
 const KIND_LOCAL: u8 = 2;
@@ -30,6 +35,19 @@ pub enum RowKind {
     Value,
     /// The outcome of the operation with this id.
     Id(OperationId),
+    /// A kept change.
+    Change(ChangeId),
+}
+
+/// The place of a kept change in the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeId {
+    /// The time of its entry.
+    pub time: Timestamp,
+    /// Its place among the changes of that entry.
+    pub index: u32,
+    /// The range that has applied the entry.
+    pub range: RangeId,
 }
 
 /// The row with the value of a key.
@@ -73,7 +91,38 @@ pub fn id_span_from(keyspace: KeyspaceId, key: &Key, birth: Timestamp) -> Span {
     span
 }
 
-/// Every row of every key in `keys`: values, ids, and later kinds.
+/// The row with a kept change of a key.
+pub fn change_key(keyspace: KeyspaceId, key: &Key, id: ChangeId) -> Vec<u8> {
+    let mut out = changes_from(keyspace, key, id.time);
+    out.extend_from_slice(&id.index.to_be_bytes());
+    out.extend_from_slice(&id.range.0.to_be_bytes());
+    out
+}
+
+/// The changes of a key with these times, in log order.
+pub fn change_span(keyspace: KeyspaceId, key: &Key, times: RangeInclusive<Timestamp>) -> Span {
+    let last = ChangeId { time: *times.end(), index: u32::MAX, range: RangeId(u64::MAX) };
+    Span {
+        start: changes_from(keyspace, key, *times.start()),
+        end: change_key(keyspace, key, last),
+    }
+}
+
+fn changes_from(keyspace: KeyspaceId, key: &Key, time: Timestamp) -> Vec<u8> {
+    let mut out = escape::prefix(keyspace, key.as_bytes(), 1 + 8 + 4 + 8);
+    out.push(CHANGE);
+    out.extend_from_slice(&time.0.to_be_bytes());
+    out
+}
+
+/// All rows of a key that follow its value: ids and changes.
+pub fn beside_value(keyspace: KeyspaceId, key: &Key) -> Span {
+    let mut rows = Span::of_kinds(escape::prefix(keyspace, key.as_bytes(), 1));
+    rows.start.push(ID);
+    rows
+}
+
+/// Every row of every key in `keys`: values, ids and changes.
 pub fn value_span(keyspace: KeyspaceId, keys: &KeySpan) -> Span {
     escape::span(keyspace, keys)
 }
@@ -96,6 +145,11 @@ pub fn decode(mut row: &[u8]) -> Option<Row> {
                 [KIND_PART] => OperationKind::Part(u16::from_be_bytes(take(&mut row)?)),
                 _ => return None,
             },
+        }),
+        [CHANGE] => RowKind::Change(ChangeId {
+            time: Timestamp(u64::from_be_bytes(take(&mut row)?)),
+            index: u32::from_be_bytes(take(&mut row)?),
+            range: RangeId(u64::from_be_bytes(take(&mut row)?)),
         }),
         _ => return None,
     };
@@ -154,6 +208,6 @@ mod tests {
 
     #[test]
     fn a_metadata_row_does_not_decode_as_a_user_key() {
-        assert_eq!(decode(&super::super::local::meta(latitude_types::RangeId(0x61_00_01))), None);
+        assert_eq!(decode(&super::super::local::meta(RangeId(0x61_00_01))), None);
     }
 }

@@ -16,6 +16,7 @@ fn seeds() -> Vec<Vec<u8>> {
     vec![
         base::value_key(keyspace, &key),
         base::id_key(keyspace, &key, &id),
+        base::change_key(keyspace, &key, base::ChangeId { time: origin_ts, index: 2, range }),
         stream::delta(origin, origin_ts),
         log::entry(range, Generation(2), 300),
         local::id_window(range, client),
@@ -32,6 +33,7 @@ fn again(row: &[u8]) -> Vec<Vec<u8>> {
     let base = base::decode(row).map(|Row { keyspace, key, kind }| match kind {
         RowKind::Value => base::value_key(keyspace, &key),
         RowKind::Id(id) => base::id_key(keyspace, &key, &id),
+        RowKind::Change(id) => base::change_key(keyspace, &key, id),
     });
     let all = [
         base,

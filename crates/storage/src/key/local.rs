@@ -8,6 +8,8 @@ const META: u8 = 1;
 const APPLIED: u8 = 2;
 const ID_WINDOW: u8 = 3;
 const RECORD: u8 = 4;
+const SWEEP_TIMES: u8 = 5;
+const KEEPING: u8 = 6;
 
 /// The range's metadata: span, epoch, origins.
 pub fn meta(range: RangeId) -> Vec<u8> {
@@ -43,6 +45,16 @@ pub fn record(range: RangeId, id: &OperationId) -> Vec<u8> {
 /// The records of all transactions.
 pub fn records(range: RangeId) -> Span {
     Span { start: key(range, RECORD, 0), end: key(range, RECORD + 1, 0) }
+}
+
+/// The latest dropped tombstone in each part of a merged range.
+pub fn sweep_times(range: RangeId) -> Vec<u8> {
+    key(range, SWEEP_TIMES, 0)
+}
+
+/// The range's setting for kept changes, and their sources.
+pub fn keeping(range: RangeId) -> Vec<u8> {
+    key(range, KEEPING, 0)
 }
 
 /// All of the range's own rows.

@@ -1,7 +1,10 @@
 //! Rows of the node itself, in the column `Node`.
 
+use std::ops::RangeInclusive;
+
 use latitude_types::{Epoch, Key, KeyspaceId, NodeId, RangeId, Timestamp};
 
+use super::base::ChangeId;
 use super::{Span, done, take};
 
 const IDENT: u8 = 1;
@@ -26,6 +29,7 @@ const HINTS_CHECKED: u8 = 19;
 const CLOCK_JUMPS: u8 = 20;
 const PERMISSIONS_CONFIRMED: u8 = 21;
 const ADDRESS_CLAIM: u8 = 22;
+const CHANGE: u8 = 23;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -184,12 +188,45 @@ pub fn decode_expiry(mut row: &[u8]) -> Option<(Timestamp, KeyspaceId, Key)> {
     Some((expires, keyspace, Key::new(row).ok()?))
 }
 
-/// An empty marker: no [`expiry`] row is left from a deleted replica.
+/// The index row of a kept change. Its content is a [`changed_key`].
+pub fn change(ChangeId { time, index, range }: ChangeId) -> Vec<u8> {
+    [&of_range(CHANGE, range)[..], &time.0.to_be_bytes(), &index.to_be_bytes()].concat()
+}
+
+/// The content of a [`change`] row.
+pub fn changed_key(keyspace: KeyspaceId, key: &Key) -> Vec<u8> {
+    [&keyspace.0.to_be_bytes()[..], key.as_bytes()].concat()
+}
+
+/// The [`change`] rows of a range's entries with these times.
+pub fn changes_of(range: RangeId, times: RangeInclusive<Timestamp>) -> Span {
+    let start = change(ChangeId { time: *times.start(), index: 0, range });
+    Span { start, end: change(ChangeId { time: *times.end(), index: u32::MAX, range }) }
+}
+
+/// All [`change`] rows.
+pub fn all_changes() -> Span {
+    Span { start: vec![CHANGE], end: vec![CHANGE + 1] }
+}
+
+/// Decodes a [`change`] row and its content. `None` for any other row.
+pub fn decode_change(mut row: &[u8], mut content: &[u8]) -> Option<(ChangeId, KeyspaceId, Key)> {
+    if take(&mut row)? != [CHANGE] {
+        return None;
+    }
+    let range = RangeId(u64::from_be_bytes(take(&mut row)?));
+    let time = Timestamp(u64::from_be_bytes(take(&mut row)?));
+    let id = ChangeId { time, index: u32::from_be_bytes(take(&mut row)?), range };
+    let keyspace = KeyspaceId(u32::from_be_bytes(take(&mut content)?));
+    done(row, (id, keyspace, Key::new(content).ok()?))
+}
+
+/// An empty marker: no [`expiry`] or [`change`] row is left from a deleted or replaced base.
 pub fn hints_checked() -> Vec<u8> {
     vec![HINTS_CHECKED]
 }
 
-/// The keys that arrived in the last snapshot of a range in this epoch, while they have no [`expiry`] rows.
+/// The keys that arrived in the last snapshot of a range in this epoch, while they have no [`expiry`] and [`change`] rows.
 pub fn unhinted(range: RangeId, epoch: Epoch) -> Vec<u8> {
     [of_range(UNHINTED, range), epoch.0.to_be_bytes().to_vec()].concat()
 }

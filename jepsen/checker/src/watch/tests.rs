@@ -23,7 +23,15 @@ fn puts() -> Vec<Write> {
 
 fn event(version: u64, value: Option<i64>) -> Event {
     let key = "k".to_owned();
-    Event { key, value, version: version.into(), changed: version, merged: false, at: END }
+    Event {
+        key,
+        value,
+        version: version.into(),
+        changed: version,
+        merged: false,
+        old: None,
+        at: END,
+    }
 }
 
 fn put(version: u64) -> Step {
@@ -49,7 +57,7 @@ fn reset() -> Step {
 
 fn watcher(level: Level, steps: &[Step]) -> Watcher {
     let (name, span, steps) = ("w".to_owned(), Span::default(), steps.to_vec());
-    Watcher { name, level, span, initial: false, since: Duration::ZERO, steps }
+    Watcher { name, level, span, initial: false, every_change: false, since: Duration::ZERO, steps }
 }
 
 fn rule(writes: &[Write], level: Level, steps: &[Step]) -> &'static str {
@@ -63,6 +71,24 @@ fn a_watcher_gets_every_write_unless_an_event_is_merged() {
     assert_eq!(rule(&puts(), Sequential, &[put(1), merged(3), base(Some(3))]), "valid");
     for steps in [[put(1), put(3)], [merged(1), put(3)], [put(2), put(3)]] {
         assert_eq!(rule(&puts(), Sequential, &steps), "an event skipped a write");
+    }
+}
+
+#[test]
+fn a_watcher_of_every_change_gets_each_old_value_and_no_merged_event_or_reset() {
+    let after = |old, version| {
+        Step::Event(Event { old: Some(old), ..event(version, Some(version as i64)) })
+    };
+    let judge = |steps: &[Step]| {
+        check(&puts(), &[Watcher { every_change: true, ..watcher(Sequential, steps) }])
+    };
+    assert_eq!(judge(&[put(1), after(1, 2), after(2, 3), base(Some(3))]), Ok(3));
+    assert_eq!(
+        rule_of(judge(&[put(1), after(9, 2)])),
+        "an old value is not that of the event before"
+    );
+    for step in [merged(3), reset()] {
+        assert_eq!(rule_of(judge(&[put(1), step])), "kept changes were replaced");
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use latitude_checker::history::{MicroOp, Value};
 use latitude_checker::watch::{self as checker, Span, Step, Write};
-use latitude_client::{Event, Level, Watch};
+use latitude_client::{Event, Level, Reason, Watch, wire};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -19,8 +19,11 @@ use crate::load::transport::{read, version};
 use crate::load::values::bytes_of;
 use crate::record::Record;
 
-/// Each level has one watcher of all keys with the initial content, and one of some keys without it.
-pub(super) const WATCHERS: usize = 8;
+/// Each level has one watcher of all keys with the initial content, and one of some keys without it. Strict and sequential
+/// have a third, which asks for every change.
+pub(super) const WATCHERS: usize = 10;
+/// No jump of the clocks comes near this time.
+const KEEP_CHANGES_MS: u64 = 30 * 86_400_000;
 /// The start and the end of the latter's keys. They lie inside ranges.
 const SOME_KEYS: (&str, &str) = ("B1", "m2");
 /// The time for a watcher to open its watch, or to get the last changes without a barrier.
@@ -53,6 +56,21 @@ pub(super) async fn write(mut actor: Actor) -> Result<()> {
         actor.end(result.as_ref().err(), may_apply(&result).then_some(write).as_slice())?;
     }
     Ok(())
+}
+
+/// Makes the keyspace keep its changes. Returns `false` if the cluster is too old for that.
+async fn keep_changes(actor: &Actor) -> Result<bool> {
+    let (name, keep_changes_ms) = (actor.shared.workload.name().into(), Some(KEEP_CHANGES_MS));
+    let request = wire::AlterKeyspaceRequest { name, keep_changes_ms, ..Default::default() };
+    let admin = actor.shared.target.any().admin();
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match admin.alter_keyspace(request.clone()).await {
+            Err(error) if error.reason == Reason::NotEnabled => return Ok(false),
+            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
+            status => return Ok(status.context("cannot keep the changes")?.keep_changes_ms > 0),
+        }
+    }
 }
 
 /// A client that follows one watch.
@@ -94,9 +112,19 @@ impl Watcher {
         let keyspace = actor.at(level).with_timeout(PATIENCE);
         let builder = keyspace.watch_span(&span.start, span.end.as_ref());
         let builder = if initial { builder.initial() } else { builder };
+        let every_change = actor.id >= 2 * levels.len() && keep_changes(&actor).await?;
+        let builder = if every_change { builder.every_change() } else { builder };
         let watch = builder.await.context("cannot open a watch")?;
         let (name, since, steps) = (format!("w{}", actor.id), actor.now(), Vec::new());
-        let record = checker::Watcher { name, level: checked(level), span, initial, since, steps };
+        let record = checker::Watcher {
+            name,
+            level: checked(level),
+            span,
+            initial,
+            every_change,
+            since,
+            steps,
+        };
         let mut watcher = Self { actor, level, watch, record, state: BTreeMap::new() };
         if initial {
             if !watcher.receive_until(Instant::now() + PATIENCE, |_, caught_up| caught_up).await? {
@@ -133,8 +161,8 @@ impl Watcher {
         let position = self.watch.position().to_string().parse()?;
         self.actor.begin(self.level, read(&self.record.name, Value::Absent))?;
         let Span { start, end } = &self.record.span;
-        let resumed =
-            self.actor.at(self.level).watch_span(start, end.as_ref()).from(position).await;
+        let builder = self.actor.at(self.level).watch_span(start, end.as_ref()).from(position);
+        let resumed = if self.record.every_change { builder.every_change() } else { builder }.await;
         self.end(resumed.as_ref().err())?;
         if let Ok(watch) = resumed {
             self.watch = watch;
@@ -184,6 +212,8 @@ impl Watcher {
     fn apply(&mut self, events: Vec<Event>) -> Result<()> {
         let at = self.actor.now();
         for event in events {
+            let old =
+                event.detail().and_then(|detail| detail.old.as_ref()).map(number_of).transpose()?;
             let (key, value, written, changed, merged) = match event {
                 Event::Put { entry, merged, .. } => {
                     let value = Some(number_of(&entry)?);
@@ -203,7 +233,7 @@ impl Watcher {
             };
             let Some((key, version)) = workload_key(&key).zip(version(&written)) else { continue };
             self.state.insert(key.clone(), value);
-            let event = checker::Event { key, value, version, changed: changed.0, merged, at };
+            let event = checker::Event { key, value, version, changed: changed.0, merged, old, at };
             self.record.steps.push(Step::Event(event));
         }
         Ok(())

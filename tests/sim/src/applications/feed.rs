@@ -86,8 +86,15 @@ impl Feed {
         let mut watch = open(&keyspace, &span, initial, None).await;
         let since = if initial { Duration::MAX } else { host.now() };
         let (name, level) = (host.name().to_string(), checked_level(level));
-        let watcher =
-            Watcher { name, level, span: span.clone(), initial, since, steps: Vec::new() };
+        let watcher = Watcher {
+            name,
+            level,
+            span: span.clone(),
+            initial,
+            every_change: false,
+            since,
+            steps: Vec::new(),
+        };
         let mut observed = Observed { watcher, marks: Vec::new() };
         while actor.shared.phase.get() != Phase::Settled {
             match actor.random.random_range(0..40) {
@@ -233,6 +240,7 @@ fn step(event: Event, at: Duration) -> Result<Step> {
     };
     let version = version(&written).context("an event has no version")?;
     Ok(Step::Event(watch::Event {
+        old: None,
         key: text(&key),
         value,
         version,

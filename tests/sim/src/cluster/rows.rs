@@ -19,6 +19,10 @@ pub struct RowCounts {
     pub deleted: usize,
     /// Ids of local writes that took effect, or that may no longer take effect.
     pub ids: usize,
+    /// Kept changes.
+    pub changes: usize,
+    /// Their index rows.
+    pub indexed: usize,
 }
 
 impl Cluster {
@@ -30,6 +34,7 @@ impl Cluster {
             let of_users = |row: &Row| row.keyspace >= KeyspaceId::FIRST_USER;
             match decode(&row_key).filter(of_users).map(|row| row.kind) {
                 Some(RowKind::Id(_)) => counts.ids += 1,
+                Some(RowKind::Change(_)) => counts.changes += 1,
                 Some(RowKind::Value) => match ValueRow::decode(&row) {
                     Ok(row) if row.exists() => counts.values += 1,
                     Ok(_) => counts.deleted += 1,
@@ -38,6 +43,7 @@ impl Cluster {
                 None => {}
             }
         }
+        counts.indexed = engine.scan(Column::Node, key::node::all_changes().scan()).count();
         Some(counts)
     }
 
@@ -75,6 +81,15 @@ impl Cluster {
             *counts.entry(delta.range).or_default() += 1;
         }
         Some(counts)
+    }
+
+    /// Describes each place on the disks of all nodes that has these bytes, including old versions of rows.
+    pub fn search_disks(&self, bytes: &[u8]) -> Vec<String> {
+        let search = |node| {
+            let places = self.sim_node(node).disk.search(bytes).into_iter();
+            places.map(move |place| format!("n{node}: {place}"))
+        };
+        self.nodes().into_iter().flat_map(search).collect()
     }
 
     /// The number of expiry hints in a node's store.

@@ -95,6 +95,11 @@ impl AppliedEntries {
         Ok(first)
     }
 
+    /// A frozen base has ignored the entry with this commit timestamp.
+    pub(crate) fn forget_commit_ts(&mut self, range: RangeId, commit_ts: CommitTimestamp) {
+        self.commit_timestamps.entry(range).or_default().remove(&commit_ts);
+    }
+
     /// A snapshot has brought a host up to an entry.
     pub(crate) fn installed(
         &mut self,

@@ -14,6 +14,8 @@ use crate::violation::{Check, Violation};
 #[derive(Default)]
 pub(crate) struct Closed {
     ranges: BTreeMap<RangeId, Range>,
+    /// The range into which each range has merged. A claim about a half also covers all entries of that range.
+    successors: BTreeMap<RangeId, RangeId>,
     receipts: u64,
 }
 
@@ -47,6 +49,25 @@ impl Closed {
         time: Timestamp,
     ) -> Option<Violation> {
         self.receipts += 1;
+        self.claim(range, index, time)
+    }
+
+    /// A range has merged, so its claims cover the entries of the new one.
+    pub(crate) fn merged(&mut self, half: RangeId, into: RangeId) {
+        if self.successors.insert(half, into).is_none() {
+            let claimed =
+                self.ranges.get(&half).and_then(|about| about.claimed.values().max().copied());
+            // The new range has no entry yet.
+            self.claim(into, 0, claimed.unwrap_or_default());
+        }
+    }
+
+    fn claim(&mut self, range: RangeId, index: u64, time: Timestamp) -> Option<Violation> {
+        if let Some(found) =
+            self.successors.get(&range).copied().and_then(|into| self.claim(into, 0, time))
+        {
+            return Some(found);
+        }
         let about = self.ranges.entry(range).or_default();
         let known = about.claimed.entry(index).or_default();
         *known = time.max(*known);

@@ -179,6 +179,11 @@ impl Deltas {
         disk.bases.insert(meta.id, Base::of(meta));
     }
 
+    /// A host deletes its base of a range that has merged.
+    pub(crate) fn deletes(&mut self, host: &Arc<str>, range: RangeId) {
+        self.disks.entry(Arc::clone(host)).or_default().bases.remove(&range);
+    }
+
     /// A host has synced.
     pub(crate) fn synced(&mut self, host: &Arc<str>) {
         let disk = self.disks.entry(Arc::clone(host)).or_default();

@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_consensus::inspect;
-use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
+use latitude_range::{
+    Content, Entry, Freeze, Merging, Range, RangeMeta, Staged, ValueRow, image_spans,
+};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
 use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, RangeId, Timestamp, WriteTime};
 
@@ -167,9 +169,70 @@ impl Replays {
             return None;
         }
         let (after, rows) = (replay.range.meta(), &replay.rows);
+        if before.freeze().is_some() && after.freeze().is_some() {
+            let is_same = *after == RangeMeta { merging: after.merging, ..before }
+                && batch.iter().count() == 1;
+            return (!is_same).then(|| {
+                Check::Replicas.found(format!("entry {index} changes {range}, which is frozen"))
+            });
+        }
         let row = |row: &[u8]| rows.last(row).cloned();
         let wrong = replay.values.applied(entry, &before, after, &applied, row);
         wrong.or_else(|| version_ahead(range, index, &batch))
+    }
+
+    /// Whether the last entry of a range has found it frozen.
+    pub(crate) fn has_ignored(&self, range: RangeId, entry: &Entry) -> bool {
+        self.0.get(&range).is_some_and(|replay| {
+            replay.range.meta().freeze().is_some()
+                && replay.range.last_commit_ts() < entry.commit_ts
+        })
+    }
+
+    /// A host makes a merged range with this batch. Its first rows must follow from the replays of both halves.
+    pub(crate) fn merged(&mut self, freeze: &Freeze, batch: &Batch) -> Option<Violation> {
+        if !self.follows(freeze.into) {
+            let (left, right) = (self.0.get(&freeze.left)?, self.0.get(&freeze.right)?);
+            if !matches!(left.range.meta().merging, Some(Merging::Decided(_))) {
+                return Some(
+                    Check::Replicas.found(format!("{} is made without a decision", freeze.into)),
+                );
+            }
+            let mut both = History::default();
+            for half in [left, right] {
+                for span in image_spans(half.range.meta()) {
+                    let rows = half.rows.scan(Column::Base, span.into()).flatten();
+                    both.0.extend(rows.map(|(row, value)| (row.to_vec(), vec![(0, Some(value))])));
+                }
+            }
+            let range = match Range::join(freeze.left, freeze.right, &both) {
+                Ok(range) => range,
+                Err(error) => {
+                    return Some(
+                        Check::Replicas
+                            .found(format!("{} cannot be replayed: {error}", freeze.into)),
+                    );
+                }
+            };
+            let mut right = self.0.remove(&freeze.right)?;
+            let values = self.0.get_mut(&freeze.left)?.values.join(&mut right.values);
+            self.0.insert(freeze.right, right);
+            self.0.insert(freeze.into, Replay::new(range, &both, values));
+        }
+        let own = key::local::span_of(freeze.into);
+        let rows = &self.0.get(&freeze.into)?.rows;
+        let written = |row: &[u8]| {
+            batch.iter().rev().find_map(|write| match write {
+                Write::Put { column: Column::Base, key, value } if key[..] == *row => Some(value),
+                _ => None,
+            })
+        };
+        let wrong = rows
+            .0
+            .keys()
+            .filter(|row| own.contains(row))
+            .find(|row| rows.at(row, 0) != written(row))?;
+        Some(differs(freeze.into, 0, wrong))
     }
 
     /// A membership change was applied for the first time.
@@ -237,13 +300,18 @@ impl Replays {
 
 impl Replay {
     /// The replay of a child range, which starts with the current rows of its keys.
-    fn split_off(&mut self, mut range: Range) -> Self {
+    fn split_off(&mut self, range: Range) -> Self {
+        let values = self.values.split_off(range.meta());
+        Self::new(range, &self.rows, values)
+    }
+
+    /// The replay of a range that a split or a merge has made from `earlier`.
+    fn new(mut range: Range, earlier: &History, values: Values) -> Self {
         let spans = image_spans(range.meta());
-        let mut staged = Staged::new(&self.rows);
-        let rows = spans.iter().flat_map(|span| self.rows.scan(Column::Base, span.clone().into()));
+        let mut staged = Staged::new(earlier);
+        let rows = spans.iter().flat_map(|span| earlier.scan(Column::Base, span.clone().into()));
         rows.flatten().for_each(|(row, value)| staged.put(row.to_vec(), value));
         range.stage(&mut staged);
-        let values = self.values.split_off(range.meta());
         let mut child = Self {
             range,
             spans,

@@ -180,6 +180,12 @@ impl Model {
         }
     }
 
+    /// The integer in a register that has accepted an add.
+    fn integer(&self) -> i64 {
+        let Self::Register(Some((_, Some(value)))) = self else { return 0 };
+        String::from_utf8_lossy(value).parse().expect("an add was accepted for an integer")
+    }
+
     /// Whether the reply to the last operation matches this content. An entry without a sum limit clamps its sum.
     fn matches_reply(&self, done: &WriteResult) -> bool {
         match (self, done) {
@@ -188,6 +194,10 @@ impl Model {
                 WriteResult::Added { sum: returned, .. }
                 | WriteResult::OutOfBounds { found: returned },
             ) => *returned == latitude_range::saturated(sum.unwrap_or_default()),
+            (
+                Self::Register(_),
+                WriteResult::Added { sum, .. } | WriteResult::OutOfBounds { found: sum },
+            ) => *sum == self.integer(),
             _ => true,
         }
     }
@@ -224,6 +234,13 @@ impl Values {
         let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
         let (votes, with_dropped) = (self.votes.clone(), self.with_dropped.clone());
         Self { keys, votes, with_dropped, unknown: self.unknown, ..Self::default() }
+    }
+
+    /// Removes the models of two halves, and returns those of their merged range. Neither has an open transaction.
+    pub(crate) fn join(&mut self, right: &mut Self) -> Self {
+        let mut keys = std::mem::take(&mut self.keys);
+        keys.append(&mut right.keys);
+        Self { keys, unknown: self.unknown || right.unknown, ..Self::default() }
     }
 
     /// Records that the range had earlier writes, which the model has not seen.
@@ -355,8 +372,10 @@ impl Values {
         if let Some(condition) = failed {
             return *done == WriteResult::Failed { condition: condition as u32 };
         }
-        let overflown =
-            if let WriteResult::Overflow { write } = *done { Some(write) } else { None };
+        let overflown = match *done {
+            WriteResult::Overflow { write } | WriteResult::NotInteger { write } => Some(write),
+            _ => None,
+        };
         self.check_writes(
             &transaction.writes,
             overflown.map(|write| write as usize),
@@ -364,7 +383,7 @@ impl Values {
             meta,
         );
         if let Some(write) = overflown {
-            return matches!(transaction.writes[write as usize].op, Op::Add { .. });
+            return matches!(transaction.writes[write as usize].op, Op::Add { .. } | Op::Update(_));
         }
         for part in &transaction.writes {
             self.key(&part.key, meta).write(&steps::log_write(id, at, part));
@@ -372,7 +391,7 @@ impl Values {
         matches!(done, WriteResult::Written { version } | WriteResult::Edited { version, .. } if *version == at)
     }
 
-    /// The check of a write to any type but a register expires its key. It ends at the write that has `failed`.
+    /// The check of a write expires its key, unless it is a plain write to a register. It ends at the write that has `failed`.
     fn check_writes(
         &mut self,
         writes: &[TransactionWrite],
@@ -381,7 +400,8 @@ impl Values {
         meta: &RangeMeta,
     ) {
         let checked = writes.iter().take(failed.map_or(usize::MAX, |index| index + 1));
-        for write in checked.filter(|_| meta.value_type != ValueType::Register) {
+        let is_register = meta.value_type == ValueType::Register;
+        for write in checked.filter(|write| !is_register || matches!(write.op, Op::Update(_))) {
             self.key(&write.key, meta).expire_if_due(now);
         }
     }

@@ -207,6 +207,8 @@ pub(crate) enum Action {
     Transfer(u32),
     /// A range is split at a random key.
     SplitRange,
+    /// The ranges on both sides of a random key are merged.
+    MergeRanges,
     /// This many nodes lose power at this step of a snapshot.
     CrashAt(Step, u32),
 }

@@ -1,5 +1,6 @@
 //! Injects the faults of a plan, and tracks the active ones.
 
+use latitude_client::wire;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +10,7 @@ use anyhow::{Result, bail};
 use latitude_client::{Client, NodeId, RangeId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::fault::{Action, Party};
 use crate::cluster::{ClientHost, Cluster, Crash, Pending};
@@ -39,6 +40,8 @@ struct Admin {
     transfers: Mutex<VecDeque<u32>>,
     /// The number of splits that are due.
     splits: AtomicU32,
+    /// The number of merges that are due. Each follows a split at the same key.
+    merges: AtomicU32,
     stop: AtomicBool,
 }
 
@@ -143,6 +146,9 @@ impl Nemesis {
             Action::SplitRange => {
                 self.admin.splits.fetch_add(1, Ordering::Relaxed);
             }
+            Action::MergeRanges => {
+                self.admin.merges.fetch_add(1, Ordering::Relaxed);
+            }
             Action::CrashAt(step, times) => cluster.crash_at(step, times),
         }
     }
@@ -199,17 +205,28 @@ const ORIGIN_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_PANIC: &str = "no thread panics while holding this lock";
 
 impl Admin {
-    /// Splits ranges at these keys, in a random order. A split that fails is not repeated.
+    /// Splits ranges at these keys in a random order, and merges them there again. A call that fails is not repeated.
     async fn split(&self, client: Client, mut random: SmallRng, mut keys: Vec<(&str, String)>) {
         keys.shuffle(&mut random);
-        let mut done = 0;
+        let (all, mut splits, mut merges) = (keys.clone(), 0, 0);
         while !self.stop.load(Ordering::Relaxed) {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if done < self.splits.load(Ordering::Relaxed)
+            if splits < self.splits.load(Ordering::Relaxed)
                 && let Some((keyspace, key)) = keys.pop()
             {
-                done += 1;
+                splits += 1;
                 drop(client.admin().split_range(keyspace, key).await);
+            } else if merges < self.merges.load(Ordering::Relaxed)
+                && let Some((keyspace, key)) = all.choose(&mut random)
+            {
+                merges += 1;
+                if let Ok(split) = client.admin().split_range(keyspace, key).await {
+                    let request = wire::MergeRangesRequest {
+                        range_id: split.left_range_id,
+                        ..Default::default()
+                    };
+                    drop(client.admin().merge_ranges(request).await);
+                }
             }
         }
     }

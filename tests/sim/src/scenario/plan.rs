@@ -155,6 +155,8 @@ impl Plan {
         let mut steps: Vec<_> = drawn.into_iter().flat_map(|(.., steps)| steps).collect();
         steps.extend(losses_in_snapshots(layout.nodes, lasts, &mut random_of(seed, "losses")));
         steps.extend(splits(lasts, &mut random_of(seed, "splits")));
+        let merges = merges(lasts, &steps, &mut random_of(seed, "merges"));
+        steps.extend(merges);
         steps.sort_by_key(|(at, _)| *at);
         let unavailable = unavailable(&layout, &workload, skewed_node, random);
         let outage = Outage::draw(&layout, &mut random_of(seed, "outage"));
@@ -208,6 +210,20 @@ fn splits(lasts: Duration, random: &mut SmallRng) -> Vec<(Duration, Action)> {
     (0..count)
         .map(|_| (together.unwrap_or_else(|| lasts.mul_f64(random.random())), Action::SplitRange))
         .collect()
+}
+
+/// In a third of the runs ranges merge. A merge takes under a second, so half of them begin just before another step.
+fn merges(
+    lasts: Duration,
+    steps: &[(Duration, Action)],
+    random: &mut SmallRng,
+) -> Vec<(Duration, Action)> {
+    let count = if random.random_ratio(1, 3) { random.random_range(6..20) } else { 0 };
+    let mut time = || match steps.choose(random).filter(|_| random.random()) {
+        Some((at, _)) => at.saturating_sub(Duration::from_millis(random.random_range(0..1_500))),
+        None => lasts.mul_f64(random.random()),
+    };
+    (0..count).map(|_| (time(), Action::MergeRanges)).collect()
 }
 
 fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Layout {

@@ -21,7 +21,7 @@ fn exists(reply: wire::Reply) -> Result<bool> {
 }
 
 /// A causal write that a test can send twice.
-fn with_id(script: &Script, operation: Operation) -> wire::Command {
+pub(super) fn with_id(script: &Script, operation: Operation) -> wire::Command {
     let birth = Timestamp::from_unix_ms(script.host.unix_ms()).0;
     let id =
         wire::OperationId { birth, client: vec![9; 16].into(), sequence: 1, answered_below: 1 };

@@ -98,7 +98,7 @@ fn deleted_keys_stay_deleted_and_their_tombstones_are_swept() {
     });
     cluster.run_for(Duration::from_secs(5)).unwrap();
     // Tombstones of two registers and a set. Ids of this side's likes, and of an add and its removal.
-    let kept = RowCounts { values: 1, deleted: 3, ids: ADDS as usize + 2 };
+    let kept = RowCounts { values: 1, deleted: 3, ids: ADDS as usize + 2, ..RowCounts::default() };
     let keys = |cluster: &Cluster| [1, 2].map(|node| cluster.rows(node).unwrap());
     assert_eq!(keys(&cluster), [kept; 2]);
 
@@ -116,7 +116,7 @@ fn deleted_keys_stay_deleted_and_their_tombstones_are_swept() {
 
     // Allow ten minutes for expiry, and time for a sweep and for idle origins to be advanced.
     run_minutes(&mut cluster, 12);
-    let kept = RowCounts { values: 2, deleted: 0, ids: 0 };
+    let kept = RowCounts { values: 2, deleted: 0, ids: 0, ..RowCounts::default() };
     for node in 1..=3 {
         assert_eq!(cluster.rows(node), Some(kept), "node {node}");
         run_near(&mut cluster, node, |host| async move { find(&host).await });
@@ -166,7 +166,10 @@ fn a_range_is_read_only_while_it_has_garbage_also_after_restarts_and_leader_chan
     // The tombstone expires, a pass drops it, and another one finds the range clean.
     run_minutes(&mut cluster, 15);
     for node in 1..=3 {
-        assert_eq!(cluster.rows(node), Some(RowCounts { values: 2, deleted: 0, ids: 0 }));
+        assert_eq!(
+            cluster.rows(node),
+            Some(RowCounts { values: 2, deleted: 0, ids: 0, ..RowCounts::default() })
+        );
     }
     assert_eq!(scans_around_a_restart(&mut cluster), 0);
 }

@@ -12,6 +12,7 @@ mod rivals;
 mod room;
 mod spans;
 mod stalls;
+mod updates;
 mod walks;
 
 use std::time::Duration;
@@ -89,7 +90,7 @@ fn counter_add(key: &str, amount: i64) -> wire::CounterAdd {
         key: key.to_owned().into(),
         amount,
         least: (amount < 0).then_some(0),
-        most: None,
+        ..Default::default()
     }
 }
 
@@ -463,6 +464,7 @@ fn an_invalid_transaction_gets_a_typed_error_and_changes_nothing() {
                 ..wire::Put::default()
             }))
         };
+        let reset = Write::CounterReset(wire::CounterReset { key: "x".into() });
         let large = |key| in_keyspace("default", put(key, 512 << 10));
         for (command, reason) in [
             (commit(Vec::new()), Reason::ArgumentInvalid),
@@ -470,7 +472,7 @@ fn an_invalid_transaction_gets_a_typed_error_and_changes_nothing() {
             (adds(64, 4095), Reason::BatchTooLarge),
             (with(vec![large("k"), large("l")]), Reason::BatchTooLarge),
             (with(vec![put("x", 1)]), Reason::TypeMismatch),
-            (with(vec![in_keyspace("default", add("x", 1))]), Reason::TypeMismatch),
+            (with(vec![in_keyspace("default", write(reset))]), Reason::TypeMismatch),
             (with(vec![add("a", 1)]), Reason::ArgumentInvalid),
             (with(vec![add("", 1)]), Reason::KeyEmpty),
             (with(vec![wire::CommitWrite::default()]), Reason::Malformed),

@@ -16,7 +16,7 @@ use watcher::Watcher;
 use super::script::{POLL_INTERVAL, SECOND, Script, layout, play, put, quiet, regions, split_at};
 
 /// This long after its last watch, no replica of a range has a change buffer.
-const BUFFERS_DROPPED: Duration = Duration::from_secs(23);
+const BUFFERS_DROPPED: Duration = Duration::from_secs(73);
 
 #[test]
 fn v14_a_watch_of_idle_ranges_leaves_them_quiet() {

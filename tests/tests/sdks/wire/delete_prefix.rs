@@ -1,6 +1,4 @@
-//! The round trips of `delete_prefix`, and its result if one of two concurrent requests fails.
-
-use std::collections::BTreeSet;
+//! The commands of `delete_prefix`, and its result if one of them fails.
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_rpc::pb::v1;
@@ -8,19 +6,14 @@ use latitude_rpc::pb::v1::command::Operation;
 use serde_json::json;
 use tonic::Code;
 
-use super::{CLOCK, Scene, Sdk, Sent, version};
+use super::{CLOCK, Scene, Sdk, Sent};
 
-const PAGE: usize = 256;
-const KEYS: usize = 3 * PAGE;
-
-/// The scans, gets and deletes that are in flight together.
-type Round = [usize; 3];
-
-/// Each page costs one round trip. The first scan and the one get for the type add two.
-const ROUNDS: [Round; 5] = [[1, 0, 0], [1, 1, 0], [0, 0, PAGE], [1, 0, PAGE], [0, 0, PAGE]];
+/// The page of each command, the keys that it deletes, and the next page.
+const PAGES: [(&str, u64, &str); 4] =
+    [("", 0, "a"), ("a", 10_000, "b"), ("b", 0, "c"), ("c", 7, "")];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_costs_one_round_trip_and_no_failure_is_lost() -> Result<()> {
+async fn a_page_is_one_command_and_no_failure_is_lost() -> Result<()> {
     latitude_tests::needs!(SDKS);
     for sdk in Sdk::ALL {
         check(sdk).await.with_context(|| format!("{sdk:?}"))?;
@@ -30,28 +23,22 @@ async fn a_page_costs_one_round_trip_and_no_failure_is_lost() -> Result<()> {
 
 async fn check(sdk: Sdk) -> Result<()> {
     let mut scene = Scene::with_nodes(sdk, None, &["near"]).await?;
-    let unfinished = json!({"error": "PERMISSION_DENIED", "unknown": true});
-    for (rounds, refused, expected) in [
-        (5, "", json!(KEYS)),
-        // The second page is still deleted in full.
-        (4, "scan k512", unfinished.clone()),
-        // The third page was read, but is not deleted.
-        (4, "delete k300", unfinished),
-        (2, "get k000", json!({"error": "PERMISSION_DENIED", "unknown": false})),
-    ] {
+    let denied = |unknown| json!({"error": "PERMISSION_DENIED", "unknown": unknown});
+    for (refused, expected) in
+        [(None, json!(10_007)), (Some("a"), denied(false)), (Some("b"), denied(true))]
+    {
         let result = scene.adapter.call(json!({"op": "delete_prefix", "args": ["k"]}));
-        for round in &ROUNDS[..rounds] {
-            let sent = receive(&mut scene, *round).await;
-            for (name, sent) in sent.with_context(|| format!("the round {round:?}"))? {
-                match name == refused {
-                    true => sent.fail(
-                        Code::PermissionDenied,
-                        "PERMISSION_DENIED",
-                        v1::Outcome::NotApplied,
-                    ),
-                    false => serve(&sent),
-                }
+        for (page, deleted, next_page) in PAGES {
+            let (sent, wire) = receive(&mut scene).await?;
+            ensure!(wire.prefix == "k" && wire.page == page, "{wire:?} instead of {page:?}");
+            ensure!(sent.command.level() == v1::Level::Strict, "{:?}", sent.command);
+            ensure!(page.is_empty() || sent.command.id.is_some(), "{page:?} has no id");
+            if refused == Some(page) {
+                sent.fail(Code::PermissionDenied, "PERMISSION_DENIED", v1::Outcome::NotApplied);
+                break;
             }
+            let done = v1::DeletePrefixResult { deleted, next_page: next_page.into() };
+            sent.reply(CLOCK, "", v1::reply::Result::DeletePrefix(done));
         }
         let result = result.await?;
         ensure!(result == expected, "{result} after refusing {refused:?}");
@@ -59,47 +46,41 @@ async fn check(sdk: Sdk) -> Result<()> {
     Ok(())
 }
 
-/// Receives the commands of a round and replies to none, so a client that sends them in series never completes it.
-async fn receive(scene: &mut Scene, round: Round) -> Result<Vec<(String, Sent)>> {
-    let (mut received, mut names, mut counts) = (Vec::new(), BTreeSet::new(), Round::default());
-    while counts != round {
+/// The command line must work while some nodes still run 0.6.0.
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_deletes_key_by_key_at_a_node_that_lacks_the_command() -> Result<()> {
+    let mut scene = Scene::with_nodes(Sdk::Rust, None, &["near"]).await?;
+    let result = scene.adapter.call(json!({"op": "delete_prefix", "args": ["k"]}));
+    let (sent, _) = receive(&mut scene).await?;
+    sent.fail(Code::InvalidArgument, "MALFORMED", v1::Outcome::NotApplied);
+    loop {
         let sent = scene.next().await?;
-        let (kind, verb, key) = match &sent.command.operation {
-            Some(Operation::Scan(scan)) => (0, "scan", &scan.start),
-            Some(Operation::Get(get)) => (1, "get", &get.key),
-            Some(Operation::Delete(delete)) => (2, "delete", &delete.key),
-            Some(Operation::Join(_)) => {
-                sent.succeed("");
-                continue;
+        match &sent.command.operation {
+            Some(Operation::Scan(_)) => {
+                let version = Some(super::version());
+                let rows = vec![v1::Row { key: "k1".into(), version, ..Default::default() }];
+                let page = v1::ScanResult { rows, ..Default::default() };
+                sent.reply(CLOCK, "", v1::reply::Result::Scan(page));
             }
+            Some(Operation::Get(_)) => {
+                sent.reply(CLOCK, "", v1::reply::Result::Get(v1::GetResult::default()));
+            }
+            Some(Operation::Join(_)) => sent.succeed(""),
+            Some(Operation::Delete(delete)) if delete.key == "k1" => break sent.succeed(""),
             other => bail!("unexpected {other:?}"),
-        };
-        let name = format!("{verb} {}", key.escape_ascii());
-        ensure!(verb == "get" || sent.command.deleted_prefix_len == 1, "{name} lacks the prefix");
-        // A retry is the same request.
-        counts[kind] += usize::from(names.insert(name.clone()));
-        ensure!(counts[kind] <= round[kind], "unexpected {name}");
-        received.push((name, sent));
+        }
     }
-    Ok(received)
+    ensure!(result.await? == json!(1));
+    Ok(())
 }
 
-/// Replies as a node with the registers `k000` to `k767`.
-fn serve(sent: &Sent) {
-    let result = match &sent.command.operation {
-        Some(Operation::Scan(scan)) => {
-            let keys = (0..KEYS).map(|index| bytes::Bytes::from(format!("k{index:03}")));
-            let mut keys = keys.filter(|key| *key >= scan.start);
-            let row = |key| v1::Row { key, version: Some(version()), ..Default::default() };
-            let rows = keys.by_ref().take(scan.limit as usize).map(row).collect();
-            v1::reply::Result::Scan(v1::ScanResult {
-                rows,
-                resume: keys.next(),
-                ..Default::default()
-            })
+async fn receive(scene: &mut Scene) -> Result<(Sent, v1::DeletePrefix)> {
+    loop {
+        let sent = scene.next().await?;
+        match sent.command.operation.clone() {
+            Some(Operation::DeletePrefix(wire)) => return Ok((sent, wire)),
+            Some(Operation::Join(_)) => sent.succeed(""),
+            other => bail!("unexpected {other:?}"),
         }
-        Some(Operation::Get(_)) => v1::reply::Result::Get(v1::GetResult::default()),
-        _ => return sent.succeed(""),
-    };
-    sent.reply(CLOCK, "", result);
+    }
 }

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::load::side_by_side;
 use super::{Scene, Sdk};
+use crate::sdks::install;
 
 /// How long a search waits for a better node.
 const CHOICE: Duration = Duration::from_millis(500);
@@ -70,4 +71,18 @@ async fn a_client_refuses_a_node_of_an_older_release() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn python_passes_a_balancer_and_spreads() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    let project = install::python().await?;
+    install::shell(project, "bin/python source/tests/connections.py").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn typescript_passes_a_balancer_and_spreads() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    let project = install::typescript().await?;
+    install::shell(project, "node source/test/connections.mjs").await.map(drop)
 }

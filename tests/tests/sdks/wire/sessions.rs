@@ -38,6 +38,9 @@ impl Sent {
             Some(Operation::GetMany(_)) => {
                 Answer::GetMany(v1::GetManyResult { results: vec![Default::default()] })
             }
+            Some(Operation::DeletePrefix(_)) => {
+                Answer::DeletePrefix(v1::DeletePrefixResult { deleted: 0, next_page: "p".into() })
+            }
             Some(Operation::Commit(_)) => return self.decide(Some(Failed::FailedCondition(0))),
             _ => return self.succeed(OLD),
         };

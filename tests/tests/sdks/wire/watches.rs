@@ -60,3 +60,16 @@ async fn an_event_has_the_exact_sum_of_a_counter_beyond_64_bits() -> Result<()> 
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_every_change_rejects_an_event_without_detail() -> Result<()> {
+    latitude_tests::needs!(SDKS);
+    for sdk in Sdk::THIN {
+        let mut scene = Scene::start(sdk, None).await?;
+        let call = json!({"op": "watch", "name": "w", "keyspace": "sums", "every_change": true});
+        let watch = scene.adapter.call(call);
+        let result = scene.answer_until(watch, |join| join.succeed("")).await?;
+        ensure!(result["error"] == "NOT_ENABLED", "{sdk:?}: {result}");
+    }
+    Ok(())
+}

@@ -1,11 +1,12 @@
 //! `latitude admin audit`: compares the replicas of each range.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use futures::StreamExt;
 use latitude_client::Admin;
-use latitude_client::wire::{AuditReply, AuditVerdict, ReplicaAudit, Role};
+use latitude_client::wire::{AuditReply, AuditVerdict, RangeStatus, ReplicaAudit, Role};
 use latitude_types::{Epoch, Generation, NodeId, RangeId, ReplicaId};
 use serde_json::{Value as Json, json};
 
@@ -41,20 +42,22 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let AuditArgs { keyspace, range: only, wait } = args;
     let ranges = match only {
-        Some(range) => vec![range],
-        None => {
-            let ranges = admin.ranges(keyspace.as_deref().unwrap_or_default()).await?;
-            ranges.into_iter().map(|range| RangeId(range.range_id)).collect()
-        }
+        Some(range) => vec![RangeStatus { range_id: range.0, ..RangeStatus::default() }],
+        None => admin.ranges(keyspace.as_deref().unwrap_or_default()).await?,
     };
-    let audits = ranges.into_iter().map(|range| async move {
-        let found = admin.audit(range, Some(wait)).await;
-        (range, found)
+    let audits = ranges.into_iter().map(|listed| async move {
+        let range = RangeId(listed.range_id);
+        match only {
+            Some(_) => (range, admin.audit(range, Some(wait)).await),
+            None => (range, admin.audit_listed(&listed, Some(wait)).await),
+        }
     });
     let mut audits = futures::stream::iter(audits).buffered(AUDITS_IN_FLIGHT);
-    let mut exit = Exit::Success;
+    let (mut exit, mut shown) = (Exit::Success, BTreeSet::new());
     while let Some((range, found)) = audits.next().await {
         match found {
+            // Both halves of a merge lead to one range.
+            Ok(found) if !shown.insert((found.range_id, found.verdict)) => {}
             Ok(found) => {
                 exit = worse(exit, of_verdict(found.verdict()));
                 match output.format() {

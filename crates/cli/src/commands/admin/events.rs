@@ -20,7 +20,7 @@ pub(crate) struct EventsArgs {
     #[arg(long, value_name = "PERIOD")]
     since: Option<Lifetime>,
     /// List only these kinds; comma-separated or repeated. By default, all but slow requests are listed
-    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = ["election", "move", "split", "health", "setting", "slow"])]
+    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = ["election", "move", "split", "merge", "health", "setting", "slow"])]
     kind: Vec<String>,
     /// List at most this many of the newest events
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]

@@ -40,6 +40,11 @@ pub(crate) enum KeyspaceCommand {
     /// Setting a home returns when its replicas are in place and all others are deleted. The keys stay available.
     #[command(after_help = home::EXAMPLES, override_usage = home::USAGE)]
     Home(home::HomeArgs),
+    /// Merge the small ranges of a keyspace now, without downtime
+    ///
+    /// Unlike the automatic merges, this ignores load, and also removes the bounds of manual splits and of --split-at. The
+    /// bounds of homes stay.
+    Merge(super::merge::MergeKeyspaceArgs),
     /// List the keyspaces
     List,
     /// Permanently delete a keyspace and all its keys
@@ -132,6 +137,9 @@ struct LifetimeArgs {
     /// ten minutes
     #[arg(long, value_name = "DURATION", value_parser = ms_or_none)]
     keep_deletes: Option<u64>,
+    /// How long every change is kept with its old value, from 1m to 30d. `none` drops them. Watches and consumers with --every-change read them
+    #[arg(long, value_name = "DURATION", value_parser = ms_or_none)]
+    keep_changes: Option<u64>,
 }
 
 fn ms_or_none(text: &str) -> Result<u64, String> {
@@ -222,6 +230,7 @@ pub(super) async fn run(
             print_all(&[keyspace], keyspaces_table, keyspace_json, output)?;
         }
         KeyspaceCommand::Home(args) => return home::run(args, admin, output).await,
+        KeyspaceCommand::Merge(args) => return super::merge::keyspace(args, admin, output).await,
         KeyspaceCommand::List => {
             let keyspaces = admin.keyspaces().await?;
             print_all(&keyspaces, keyspaces_table, keyspace_json, output)?;
@@ -273,6 +282,7 @@ fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Fai
         default_ttl_ms: args.lifetimes.ttl.unwrap_or(0),
         group_separator: args.group.unwrap_or_default().into(),
         keep_deletes_ms: args.lifetimes.keep_deletes.unwrap_or(0),
+        keep_changes_ms: args.lifetimes.keep_changes.unwrap_or(0),
         homes: Vec::new(),
         max_size_bytes: args.max_size.unwrap_or(0),
     })
@@ -290,6 +300,7 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
         compress: args.compress,
         default_ttl_ms: args.lifetimes.ttl,
         keep_deletes_ms: args.lifetimes.keep_deletes,
+        keep_changes_ms: args.lifetimes.keep_changes,
         max_size_bytes: args.max_size,
     })
 }
@@ -341,6 +352,7 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
         duration("ttl", keyspace.default_ttl_ms),
         group(keyspace).map(|separator| format!("group \"{separator}\"")),
         duration("keep deletes", keyspace.keep_deletes_ms),
+        duration("keep changes", keyspace.keep_changes_ms),
         (keyspace.compress == Some(false)).then(|| "compress: no".to_string()),
         keyspace.size_bytes.map(|bytes| match bytes {
             0 => "size 0".to_string(),
@@ -391,6 +403,7 @@ pub fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
         "default_ttl_ms": (keyspace.default_ttl_ms > 0).then_some(keyspace.default_ttl_ms),
         "group_separator": group(keyspace),
         "keep_deletes_ms": (keyspace.keep_deletes_ms > 0).then_some(keyspace.keep_deletes_ms),
+        "keep_changes_ms": (keyspace.keep_changes_ms > 0).then_some(keyspace.keep_changes_ms),
         "max_size_bytes": (keyspace.max_size_bytes > 0).then_some(keyspace.max_size_bytes),
         "size_bytes": keyspace.size_bytes,
     })

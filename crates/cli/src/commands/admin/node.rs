@@ -109,7 +109,9 @@ pub(super) async fn run(
             let status = admin.set_node(node, NodeState::Gone).await?;
             print(
                 &status,
-                &format!("{node} is forgotten: spare nodes replace its replicas."),
+                &format!(
+                    "{node} is forgotten. Its replicas are rebuilt on nodes that lack them: add a node if there is none."
+                ),
                 output,
             )?;
             Ok(Exit::Success)

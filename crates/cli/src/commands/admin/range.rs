@@ -1,4 +1,4 @@
-//! `latitude admin range`: splits a range, or moves its replicas and its leader.
+//! `latitude admin range`: splits or merges a range, or moves its replicas and its leader.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub(crate) enum RangeCommand {
     },
     /// Split a range at a key, without downtime
     ///
-    /// The new range starts at the key and stays on the same nodes, so no data is copied. A split is
-    /// permanent: ranges never merge.
+    /// The new range starts at the key and stays on the same nodes, so no data is copied. No automatic
+    /// merge removes this bound.
     Split {
         /// The first key of the new range
         #[arg(value_name = "KEY")]
@@ -48,6 +48,11 @@ pub(crate) enum RangeCommand {
         #[arg(long)]
         hex: bool,
     },
+    /// Merge a range with the next one, without downtime
+    ///
+    /// Both become a new range with a new ID. If they are on different nodes, the smaller one moves first. The result
+    /// splits again if it is large or hot.
+    Merge(super::merge::MergeRangeArgs),
     /// Transfer leadership to another replica
     ///
     /// The transfer is temporary: leadership returns automatically to the first replica that `latitude admin
@@ -91,6 +96,7 @@ pub(super) async fn run(
     match command {
         RangeCommand::Move(args) => return move_replica(args, admin, output).await,
         RangeCommand::TransferLeader(args) => return transfer_leader(args, admin, output).await,
+        RangeCommand::Merge(args) => return super::merge::range(args, admin, output).await,
         RangeCommand::CancelMove { range } => {
             admin.cancel_move(range).await?;
             match output.format() {
@@ -99,7 +105,7 @@ pub(super) async fn run(
             }
         }
         RangeCommand::Split { key, keyspace, hex } => {
-            // The other subcommands take a range ID here, and a mistaken split cannot be undone.
+            // The other subcommands take a range ID here.
             if !hex && key.starts_with('r') && parse_range(&key).is_ok() {
                 let hex = hex::encode(&key);
                 return Err(Failure::Usage(format!(

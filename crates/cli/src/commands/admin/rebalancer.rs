@@ -1,4 +1,4 @@
-//! `latitude admin rebalancer`: pauses or resumes automatic moves and splits.
+//! `latitude admin rebalancer`: pauses or resumes automatic moves, splits and merges.
 
 use clap::Subcommand;
 use latitude_client::Admin;
@@ -15,9 +15,9 @@ pub(super) const PAUSED: &str =
 /// The subcommands of `latitude admin rebalancer`.
 #[derive(Subcommand, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RebalancerCommand {
-    /// Pause automatic moves and splits. Decommissions and rebuilds of damaged replicas continue
+    /// Pause automatic moves, splits and merges. Decommissions and rebuilds of damaged replicas continue
     Pause,
-    /// Resume automatic moves and splits
+    /// Resume automatic moves, splits and merges
     Resume,
 }
 

@@ -30,7 +30,13 @@ pub(super) async fn finish(admin: &Admin, output: &mut Output<'_>) -> Result<Exi
         return Err(Error::new(Reason::NotEnabled, message).into());
     }
     match output.format() {
-        Format::Text => output.line(&format!("Feature level {level} is enabled."))?,
+        Format::Text => {
+            output.line(&format!("Feature level {level} is enabled."))?;
+            output.note(
+                "Small ranges now merge automatically. To keep a manual split from before the upgrade, repeat \
+                 `latitude admin range split` at its key.",
+            )?;
+        }
         Format::Json => output.json(&json!({ "feature_level": level }))?,
     }
     Ok(Exit::Success)

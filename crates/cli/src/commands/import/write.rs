@@ -14,6 +14,7 @@ use futures::StreamExt;
 use latitude_client::{AddOutcome, Edit, Error, Keyspace, Operation, Reason};
 use tokio::sync::Semaphore;
 
+use super::together::Groups;
 use crate::edits;
 use crate::output::entry::unix_ms;
 use crate::rows::{Row, Value};
@@ -35,15 +36,26 @@ const CONTEXT_SIBLINGS_MAX: usize = 1000;
 pub(crate) struct Writer {
     keyspace: Keyspace,
     parts: Semaphore,
+    groups: Groups,
 }
 
 impl Writer {
     pub(crate) fn new(keyspace: Keyspace) -> Self {
-        Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT) }
+        Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT), groups: Groups::default() }
     }
 
     /// Sets the row's key to its value and its expiry.
     pub(crate) async fn write(&self, Row { key, value, expires_at }: Row) -> Result<(), Error> {
+        if let Value::Register(value) = &value
+            && let Some(result) = self.groups.put(&self.keyspace, (&key, value), expires_at).await
+        {
+            return result;
+        }
+        // Boxed, so that the future of a row in a group stays small.
+        Box::pin(self.write_alone(Row { key, value, expires_at })).await
+    }
+
+    async fn write_alone(&self, Row { key, value, expires_at }: Row) -> Result<(), Error> {
         let row = RowWriter { writer: self, expires_at };
         match value {
             Value::Register(value) => row.keyspace().put(key, value).await.map(drop),
@@ -65,6 +77,11 @@ pub(crate) fn time_until(at: u64) -> Duration {
     Duration::from_millis(at.saturating_sub(unix_ms(SystemTime::now())))
 }
 
+/// The TTL that ends at a Unix time in milliseconds, or at once if that has passed.
+pub(crate) fn ttl_until(at: u64) -> Duration {
+    time_until(at).max(Duration::from_millis(1))
+}
+
 /// Writes the parts of one row.
 struct RowWriter<'a> {
     writer: &'a Writer,
@@ -75,7 +92,7 @@ impl RowWriter<'_> {
     /// The handle for a request that is sent now. Its TTL ends at the row's expiry.
     fn keyspace(&self) -> Cow<'_, Keyspace> {
         let keyspace = &self.writer.keyspace;
-        match self.expires_at.map(|at| time_until(at).max(Duration::from_millis(1))) {
+        match self.expires_at.map(ttl_until) {
             Some(ttl) => Cow::Owned(keyspace.clone().with_ttl(ttl)),
             None => Cow::Borrowed(keyspace),
         }

@@ -111,6 +111,7 @@ pub(super) async fn prepare(
         value_len_max: VALUE_LEN_MAX,
         default_ttl_ms: 0,
         max_size_bytes: 0,
+        keep_changes_ms: 0,
         ..wanted.clone()
     };
     let refused = |error| refusal(wanted, error);
@@ -183,6 +184,7 @@ fn alteration(settings: CreateKeyspaceRequest) -> AlterKeyspaceRequest {
         follow_readers: settings.follow_readers,
         default_ttl_ms: Some(settings.default_ttl_ms),
         keep_deletes_ms: Some(settings.keep_deletes_ms),
+        keep_changes_ms: Some(settings.keep_changes_ms),
         compress: settings.compress,
         max_size_bytes: Some(settings.max_size_bytes),
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use latitude_client::{Edit, Error, Keyspace, wire};
 use tokio::time::Instant;
 
-use crate::commands::import::write::time_until;
+use crate::commands::import::write::ttl_until;
 use crate::rows::{Row, Value};
 
 /// The size of the first write. A larger value takes several writes.
@@ -42,7 +42,7 @@ pub(super) async fn write(
         let (next, later) = rest.split_at(fitting(rest, bytes_max));
         // With an earlier TTL, the key could expire between two writes.
         let keyspace = match row.expires_at.filter(|_| later.is_empty()) {
-            Some(at) => keyspace.clone().with_ttl(time_until(at).max(Duration::from_millis(1))),
+            Some(at) => keyspace.clone().with_ttl(ttl_until(at)),
             None => keyspace.clone(),
         };
         let began = Instant::now();

@@ -130,10 +130,7 @@ pub(super) fn parse(
     state: &State,
     built: &mut Option<Command>,
 ) -> Result<Parsed, Failure> {
-    let words = shlex::split(text).ok_or_else(|| {
-        let message = "the line has an unclosed quote, or ends with a backslash";
-        Failure::Usage(message.to_string())
-    })?;
+    let words = super::words::split(text)?;
     if words.is_empty() {
         return Ok(Parsed::Nothing);
     }

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use latitude_client::Event;
+use latitude_client::{Entry, Event};
 use serde_json::{Map, Value as Json, json};
 
 use crate::failure::Failure;
@@ -10,12 +10,17 @@ use crate::output::entry::{entry_json, entry_line, with_expiry};
 use crate::output::value::KeyForm;
 
 pub(super) fn event_line(form: KeyForm, event: &Event, show_ttl: bool) -> Result<String, Failure> {
+    let (detail, show) = (event.detail(), |entry: &Entry| entry_line(form, entry, true));
+    let old = detail.and_then(|detail| detail.old.as_ref());
+    let old = old.map(|old| format!("old\t{}\n", show(old))).unwrap_or_default();
     Ok(match event {
         Event::Put { entry, .. } => {
-            let line = format!("put\t{}", entry_line(form, entry, true));
-            with_expiry(line, entry.expiry.as_ref(), show_ttl)
+            let kind = if detail.is_some_and(|detail| detail.partial) { "edit" } else { "put" };
+            with_expiry(format!("{old}{kind}\t{}", show(entry)), entry.expiry.as_ref(), show_ttl)
         }
-        Event::Delete { key, expired, .. } => format!("{}\t{}", removal(*expired), form.line(key)),
+        Event::Delete { key, expired, .. } => {
+            format!("{old}{}\t{}", removal(*expired), form.line(key))
+        }
         Event::Reset { start, end, .. } => {
             format!(
                 "reset\t{}\t{}",
@@ -55,6 +60,16 @@ pub(crate) fn event_json(form: KeyForm, event: &Event) -> Result<Json, Failure> 
     };
     object.insert("changed".to_string(), json!(changed.to_string()));
     object.insert("merged".to_string(), json!(merged));
+    if let Some(detail) = event.detail() {
+        if let Some(Json::Object(old)) = detail.old.as_ref().map(|old| entry_json(form, old, true))
+        {
+            let fields =
+                old.into_iter().filter(|(name, _)| name != "found" && !name.starts_with("key"));
+            object.insert("old".to_string(), Json::Object(fields.collect()));
+        }
+        object.insert("partial".to_string(), json!(detail.partial));
+        object.insert("index".to_string(), json!(detail.index));
+    }
     Ok(object.into())
 }
 

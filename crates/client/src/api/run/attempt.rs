@@ -260,7 +260,10 @@ impl Run<'_> {
                 }
                 // The coordinator of a transaction always forwards.
                 let is_direct = !may_forward
-                    && !matches!((self.call.operation)(&route), v1::command::Operation::Commit(_));
+                    && !matches!(
+                        (self.call.operation)(&route),
+                        v1::command::Operation::Commit(_) | v1::command::Operation::DeletePrefix(_)
+                    );
                 Err((if is_direct { narrow_outcome(error) } else { error }, place))
             }
             _ => {

@@ -33,6 +33,7 @@ fn add_keys(record: &mut WrittenKeys, keyspace: &str, operation: Wire) {
         Wire::Transact(transact) => transact.writes.into_iter().map(in_own_keyspace).collect(),
         // It runs in the background, and changes no value.
         Wire::RenewLock(_) => return,
+        Wire::DeletePrefix(deletion) => return record.add_prefix(keyspace, &deletion.prefix),
         single => {
             if let Some(key) = single.first_key() {
                 record.add(keyspace, key);

@@ -1,9 +1,12 @@
 //! Selects the keys and the start of a watch.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
-use latitude_types::{Error, Key, KeySpan, Reason, Result};
+use latitude_types::{Error, Key, KeySpan, Reason, Result, Timestamp};
 
 use super::position::Cursor;
+use super::reader::Options;
 use super::{Position, Watch};
 use crate::api::keyspace::Keyspace;
 use crate::api::scan::empty_span;
@@ -18,9 +21,8 @@ use crate::model::session::{Sent, is_token_rejection};
 pub struct WatchBuilder {
     keyspace: Keyspace,
     span: Result<KeySpan>,
-    initial: bool,
+    options: Options,
     has_barrier: bool,
-    passes_stuck: bool,
     from: Option<Position>,
 }
 
@@ -72,9 +74,8 @@ impl Keyspace {
         WatchBuilder {
             keyspace: self.clone(),
             span,
-            initial: false,
+            options: Options::default(),
             has_barrier: false,
-            passes_stuck: false,
             from: None,
         }
     }
@@ -84,7 +85,21 @@ impl WatchBuilder {
     /// First reports every existing key as a put. [`Changes::caught_up`](super::Changes::caught_up) is true
     /// after the last one. It has no effect together with [`WatchBuilder::from`].
     pub fn initial(self) -> Self {
-        Self { initial: true, ..self }
+        Self { options: Options { initial: true, ..self.options }, ..self }
+    }
+
+    /// Reports every change with its [old value](super::Event::detail), also after a pause, or else an
+    /// [`Event::Reset`](super::Event::Reset). Call it again for a watch that resumes.
+    ///
+    /// The keyspace must keep its changes, and the level must be strict or sequential.
+    pub fn every_change(self) -> Self {
+        Self { options: Options { every_change: true, ..self.options }, ..self }
+    }
+
+    /// Reports [every change](WatchBuilder::every_change), beginning this long ago. It excludes [`WatchBuilder::initial`].
+    /// A watch that resumes begins at its position instead.
+    pub fn since(self, age: Duration) -> Self {
+        Self { options: Options { since: Some(age), every_change: true, ..self.options }, ..self }
     }
 
     /// Resumes after the [position](Watch::position) of an earlier watch of the same keys. A position never
@@ -103,14 +118,23 @@ impl WatchBuilder {
     /// Lets barriers pass stuck transactions, and list them in [`Changes::passed`](super::Changes::passed).
     #[doc(hidden)]
     pub fn passing_stuck_transactions(self) -> Self {
-        Self { passes_stuck: true, ..self }
+        Self { options: Options { passes_stuck: true, ..self.options }, ..self }
+    }
+
+    /// Makes the initial content report the keys that were deleted after this time. An earlier watch may have delivered them.
+    pub(crate) fn deleted_after(self, time: Timestamp) -> Self {
+        Self { options: Options { deleted_after: time, ..self.options }, ..self }
     }
 
     /// Starts the watch without waiting for a node.
     pub(crate) fn start(self) -> Result<Watch> {
         self.keyspace.check()?;
         // A position without marks is from a watch that has not returned its first initial content yet.
-        let initial = self.initial || self.from.is_some();
+        let initial = self.options.initial || self.from.is_some() && self.options.since.is_none();
+        if self.options.since.is_some_and(|since| since.is_zero() || initial) {
+            let message = "`since` must be above zero, and excludes the initial content";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
         let mut cursor = self.from.as_ref().map(Cursor::at).unwrap_or_default();
         let keyspace = self.keyspace.for_call();
         if let Some(session) = &keyspace.options().session {
@@ -119,7 +143,8 @@ impl WatchBuilder {
             let _ = both.observe(&Sent::default(), &cursor.token, None);
             cursor.token = both.to_send().token;
         }
-        let mut watch = Watch::start(keyspace, self.span?, cursor, initial, self.passes_stuck);
+        let mut watch =
+            Watch::start(keyspace, self.span?, cursor, Options { initial, ..self.options });
         if self.has_barrier {
             watch.start_barrier();
         }
@@ -133,9 +158,11 @@ impl IntoFuture for WatchBuilder {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let (initial, resumes) = (self.initial, self.from.is_some());
+            let (Options { initial, since, .. }, resumes) = (self.options, self.from.is_some());
             let mut watch = self.start()?;
-            let Err(error) = watch.establish(!initial && !resumes).await else { return Ok(watch) };
+            let Err(error) = watch.establish(!initial && since.is_none() && !resumes).await else {
+                return Ok(watch);
+            };
             if let Some(session) = &watch.keyspace.options().session {
                 if is_token_rejection(error.reason) && !resumes {
                     session.refused(&error);

@@ -38,12 +38,15 @@ pub struct Changes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A key has a new value. For types other than register, it is the whole value.
+    /// A key has a new value. For types other than register, it is the whole value, unless the change is
+    /// [partial](ChangeDetail::partial).
     Put {
         /// The key and its value.
         entry: Entry,
         /// Whether earlier changes of the key may have been omitted.
         merged: bool,
+        /// Set if the watch asks for [every change](super::WatchBuilder::every_change), unless the event is `merged`.
+        detail: Option<Box<ChangeDetail>>,
     },
     /// A key does not exist any more.
     Delete {
@@ -57,8 +60,10 @@ pub enum Event {
         expired: bool,
         /// Whether earlier changes of the key may have been omitted.
         merged: bool,
+        /// As for a put.
+        detail: Option<Box<ChangeDetail>>,
     },
-    /// The deletions since the position are no longer known. Forget all keys of the span. Those that exist
+    /// The deletions since the position, or with `every_change` some changes, are no longer known. Forget all keys of the span. Those that exist
     /// are reported next.
     Reset {
         /// The start of the span, inclusive.
@@ -68,7 +73,28 @@ pub enum Event {
     },
 }
 
+/// The old value and the place of a change, for a watch of every change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeDetail {
+    /// The key before the change, if it existed. Its `changed` is unknown.
+    pub old: Option<Entry>,
+    /// Whether the old and the new value of a set or a map have only the elements or fields that the write has named. All
+    /// others are unchanged. One that only the old value has was removed.
+    pub partial: bool,
+    /// The place of the change in its log entry. With the key and `changed`, it identifies the change.
+    pub index: u32,
+}
+
 impl Event {
+    /// The old value and the place of the change, if the watch asks for every change. `None` for a merged event and a reset.
+    pub fn detail(&self) -> Option<&ChangeDetail> {
+        match self {
+            Self::Put { detail, .. } | Self::Delete { detail, .. } => detail.as_deref(),
+            Self::Reset { .. } => None,
+        }
+    }
+
     /// The key and the time of its change. `None` for a reset.
     pub(crate) fn id(&self) -> Option<(&Bytes, Timestamp)> {
         match self {
@@ -80,7 +106,10 @@ impl Event {
 
     /// The approximate memory that the event holds, in bytes.
     pub(crate) fn size(&self) -> usize {
+        let detail =
+            |it: &ChangeDetail| size_of::<ChangeDetail>() + it.old.as_ref().map_or(0, Entry::size);
         size_of::<Self>()
+            + self.detail().map_or(0, detail)
             + match self {
                 Self::Put { entry, .. } => entry.size(),
                 Self::Delete { key, .. } => key.len(),
@@ -92,27 +121,25 @@ impl Event {
 impl FromWire<v1::Event> for Event {
     fn from_wire(wire: v1::Event) -> Result<Self> {
         let kind = wire.kind();
-        let v1::Event { key, end, value, typed, version, expiry, changed, merged, .. } = wire;
+        let v1::Event { key, end, value, typed, version, expiry, changed, merged, detail, .. } =
+            wire;
         let changed = Timestamp(changed);
+        let detail = detail.filter(|_| !merged).map(|detail| {
+            let v1::ChangeDetail { old, partial, index } = *detail;
+            let old = old.map(|old| entry(key.clone(), old)).transpose()?;
+            Ok(Box::new(ChangeDetail { old, partial, index }))
+        });
+        let detail = detail.transpose()?;
         Ok(match kind {
             v1::EventKind::Put => {
-                let digits = typed
-                    .as_ref()
-                    .map(|typed| &typed.exact_counter)
-                    .filter(|digits| !digits.is_empty());
-                let exact_counter = digits.map(|digits| digits.parse()).transpose();
-                let exact_counter = exact_counter.map_err(|_| unexpected_reply("watch", false))?;
-                let row = Row::from_wire(v1::Row { key, value, version, typed, expiry: None })?;
-                Self::Put {
-                    entry: Entry { changed, exact_counter, ..Entry::of_row(row, expiry)? },
-                    merged,
-                }
+                let entry = entry(key, v1::OldValue { value, typed, version, expiry })?;
+                Self::Put { entry: Entry { changed, ..entry }, merged, detail }
             }
             v1::EventKind::Delete | v1::EventKind::Expire => {
                 let version = version.ok_or_else(|| unexpected_reply("watch", false))?;
                 let version = WriteTime::from_wire(&version)?;
                 let expired = kind == v1::EventKind::Expire;
-                Self::Delete { key, version, changed, expired, merged }
+                Self::Delete { key, version, changed, expired, merged, detail }
             }
             v1::EventKind::Reset => Self::Reset { start: key, end },
             v1::EventKind::Unspecified => {
@@ -121,4 +148,16 @@ impl FromWire<v1::Event> for Event {
             }
         })
     }
+}
+
+fn entry(
+    key: Bytes,
+    v1::OldValue { value, typed, version, expiry }: v1::OldValue,
+) -> Result<Entry> {
+    let digits =
+        typed.as_ref().map(|typed| &typed.exact_counter).filter(|digits| !digits.is_empty());
+    let exact_counter = digits.map(|digits| digits.parse()).transpose();
+    let exact_counter = exact_counter.map_err(|_| unexpected_reply("watch", false))?;
+    let row = Row::from_wire(v1::Row { key, value, version, typed, expiry: None })?;
+    Ok(Entry { exact_counter, ..Entry::of_row(row, expiry)? })
 }

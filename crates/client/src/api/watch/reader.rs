@@ -40,6 +40,20 @@ const SILENCE_DOUBLINGS_MAX: u32 = 3;
 const WAIT_MIN: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// The options that each call of a watch sends.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Options {
+    /// Whether to request the initial content while the watch has no marks.
+    pub(super) initial: bool,
+    /// How far in the past to begin while the watch has no marks.
+    pub(super) since: Option<Duration>,
+    pub(super) every_change: bool,
+    /// The initial content includes the keys that were deleted after this time, unless it is zero.
+    pub(super) deleted_after: Timestamp,
+    /// Whether barriers pass stuck transactions.
+    pub(super) passes_stuck: bool,
+}
+
 /// The content of one frame, or the report that no node is reachable.
 #[derive(Debug)]
 pub(super) struct Update {
@@ -68,8 +82,7 @@ impl Reader {
         keyspace: Keyspace,
         span: KeySpan,
         cursor: Cursor,
-        initial: bool,
-        passes_stuck: bool,
+        options: Options,
     ) -> Self {
         let (sender, updates) = mpsc::unbounded_channel();
         let (barriers, requested) = watch::channel(0);
@@ -77,8 +90,7 @@ impl Reader {
         let task = Task {
             keyspace,
             span,
-            initial,
-            passes_stuck,
+            options,
             cursor,
             updates: sender,
             room: Arc::new(Semaphore::new(BUFFER_BYTES as usize)),
@@ -130,10 +142,7 @@ impl Drop for Reader {
 struct Task {
     keyspace: Keyspace,
     span: KeySpan,
-    /// Whether to request the initial content while the watch has no marks.
-    initial: bool,
-    /// Whether barriers pass stuck transactions.
-    passes_stuck: bool,
+    options: Options,
     /// The position after the last update in the buffer.
     cursor: Cursor,
     updates: mpsc::UnboundedSender<Buffered>,
@@ -277,12 +286,17 @@ impl Task {
 
     async fn read(&mut self, slot: &WatchSlot) -> Result<Closed> {
         let client = self.keyspace.client().clone();
+        let Options { initial, since, every_change, deleted_after, passes_stuck } = self.options;
+        let since = since.filter(|_| self.cursor.marks.is_empty()).unwrap_or_default();
         let request = v1::WatchRequest {
+            every_change,
+            deleted_after: deleted_after.0,
+            since_ms: since.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX),
             position: Bytes::copy_from_slice(&self.cursor.marks),
-            initial: self.initial && self.cursor.marks.is_empty(),
+            initial: initial && self.cursor.marks.is_empty(),
             barrier: self.barrier > self.barrier_passed,
             report_progress: true,
-            pass_stuck_transactions: self.passes_stuck,
+            pass_stuck_transactions: passes_stuck,
             ..self.request_from_now()
         };
         // The parts of the previous call may still be crossing a slow link.
@@ -347,6 +361,10 @@ impl Task {
         let is_token = step.token.is_empty() || Token::decode(&step.token).is_ok();
         if !is_token || !self.cursor.has_room_for(&step) {
             return Err(unexpected_reply("watch", false));
+        }
+        if self.options.every_change && frame.events.iter().any(|event| event.detail.is_none()) {
+            let message = "the node is too old to report every change: upgrade the cluster";
+            return Err(Error::new(Reason::NotEnabled, message).with_remedy());
         }
         let changes = Changes {
             events: frame.events.into_iter().map(Event::from_wire).collect::<Result<_>>()?,

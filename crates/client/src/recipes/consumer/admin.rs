@@ -30,6 +30,8 @@ pub struct ConsumerStatus {
     pub keyspace: String,
     /// The prefix that it follows.
     pub prefix: Bytes,
+    /// Whether it gets every change.
+    pub every_change: bool,
     /// The label of the runner that holds its lock.
     pub runner: Option<String>,
     /// The key and the commit timestamp of the first event after its stored position. A reset has the time zero.
@@ -90,6 +92,7 @@ impl Consumers {
             name: store.name,
             keyspace: state.keyspace,
             prefix: state.prefix,
+            every_change: state.every_change,
         })
     }
 
@@ -118,7 +121,12 @@ impl Consumers {
     /// Its runners must be stopped.
     pub async fn rewind(&self, name: &str) -> Result<()> {
         let (store, state) = self.existing(name).await?;
-        let state = State { keyspace: state.keyspace, prefix: state.prefix, ..State::default() };
+        let state = State {
+            keyspace: state.keyspace,
+            prefix: state.prefix,
+            every_change: state.every_change,
+            ..State::default()
+        };
         let guard = take_over(&store).await?;
         let (lock, version) = (store.key("lock"), store.lock_version(guard.fence()).await?);
         let write = Transaction::new()
@@ -169,10 +177,11 @@ impl Consumers {
         let keyspace = self.0.keyspace(&state.keyspace).with_level(Level::Strict).without_session();
         let first = async {
             let watch = keyspace.watch(&state.prefix).initial();
+            let watch = if state.every_change { watch.every_change() } else { watch };
             let mut watch =
                 stored_position(state)?.into_iter().fold(watch, |watch, at| watch.from(at)).await?;
             watch.start_barrier();
-            let handled = Handled::decode(&state.handled);
+            let handled = Handled::of(state);
             loop {
                 let changes = watch.next().await?;
                 let waiting = changes.events.iter().filter(|event| !handled.contains(event));

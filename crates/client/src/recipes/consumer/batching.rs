@@ -10,6 +10,8 @@ use futures::FutureExt;
 use crate::api::watch::{Changes, Event, Watch};
 
 const BYTES_MAX: usize = 1 << 20;
+/// The most events in a batch while the handler's speed is unknown.
+const FIRST_SIZE_MAX: usize = 100;
 
 pub(super) struct Batching {
     size: usize,
@@ -21,7 +23,8 @@ pub(super) struct Batching {
 
 impl Batching {
     pub(super) fn new(size_max: usize, time_limit: Duration) -> Self {
-        Self { size: size_max, size_max, too_large: usize::MAX, target: time_limit / 4 * 3 }
+        let size = size_max.min(FIRST_SIZE_MAX);
+        Self { size, size_max, too_large: usize::MAX, target: time_limit / 4 * 3 }
     }
 
     /// Fills a batch with the results that have arrived after `changes`. Under a steady load each has only a few
@@ -64,6 +67,21 @@ impl Batching {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_fast_handler_gets_large_batches() {
+        for (each_ms, size) in [(1, 1000), (100, 225), (280, 100)] {
+            let mut batching = Batching::new(1000, Duration::from_secs(30));
+            assert_eq!(batching.size, 100);
+            for _ in 0..5 {
+                batching.succeeded(
+                    batching.size,
+                    Duration::from_millis(each_ms) * batching.size as u32,
+                );
+            }
+            assert!(batching.size.abs_diff(size) <= 1, "{each_ms}: {}", batching.size);
+        }
+    }
 
     #[test]
     fn a_size_that_timed_out_returns_only_when_the_handler_is_faster() {

@@ -18,7 +18,7 @@ use super::handled::Handled;
 use super::store::{DeadLetter, Store, check_keys, stored_position};
 use super::{Batch, Consumer, HandlerError};
 use crate::api::transaction::Transaction;
-use crate::api::watch::{Changes, Event, Watch};
+use crate::api::watch::{Changes, Event, Watch, WatchBuilder};
 use crate::recipes::locks::Guard;
 
 /// The dead letters that are retried together.
@@ -135,14 +135,19 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
 
     /// Starts the watch at the stored position. A new consumer stores its first one.
     async fn open(&mut self) -> Result<Watch> {
-        let Consumer { keyspace, prefix, from_start, .. } = self.consumer;
+        let Consumer { keyspace, prefix, from_start, every_change, .. } = self.consumer;
         let lock = self.store.lock_version(self.fence).await?;
         let watch = keyspace.watch(prefix);
         let watch = match self.store.state().await? {
             Some(state) => {
                 check_keys(&state, self.consumer)?;
-                self.handled = Handled::decode(&state.handled);
+                if state.every_change || !every_change {
+                    // Otherwise the handled events may have been merged ones, which hide earlier changes.
+                    self.handled = Handled::of(&state);
+                }
                 (self.state, self.lock) = (state, Some(lock));
+                // The last runner may have delivered existing keys whose marks it has not stored.
+                let watch = watch.deleted_after(Timestamp(self.state.began));
                 match stored_position(&self.state)? {
                     Some(position) => watch.from(position),
                     None => watch.initial(),
@@ -151,10 +156,10 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             None if *from_start => watch.initial(),
             None => watch,
         };
-        if self.state.position.is_empty() {
+        if self.state.position.is_empty() && self.state.began == 0 {
             self.state.began = self.fence;
         }
-        let watch = match watch.await {
+        let watch = match self.with_options(watch).await {
             Err(error) if error.reason == Reason::PositionForeign => {
                 Box::pin(self.begin_again()).await?
             }
@@ -163,6 +168,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         (self.state.keyspace, self.state.prefix) = (keyspace.name().into(), prefix.clone());
         self.state.position = Bytes::copy_from_slice(watch.position().as_bytes());
         self.state.error.clear();
+        self.state.every_change |= every_change;
         self.lock = Some(lock);
         self.save().await?;
         Ok(watch)
@@ -179,26 +185,40 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         (self.handled, self.state.began) = (Handled::default(), self.now().0);
         let end = KeySpan::prefix(prefix).end().map(Bytes::copy_from_slice);
         self.deliver(&[Event::Reset { start: prefix.clone(), end }], Progress::Unrecorded).await?;
-        keyspace.watch(prefix).initial().await
+        self.with_options(keyspace.watch(prefix).initial()).await
     }
 
-    /// Handles all changes that were acknowledged before this call. Returns those of `keys` that had none.
+    fn with_options(&self, watch: WatchBuilder) -> WatchBuilder {
+        if self.consumer.every_change || self.state.every_change {
+            watch.every_change()
+        } else {
+            watch
+        }
+    }
+
+    /// Handles all changes that were acknowledged before this call. Returns those of `keys` that had none, and those that had
+    /// only partial ones.
     async fn catch_up(
         &mut self,
         watch: &mut Watch,
         mut keys: BTreeSet<Bytes>,
-    ) -> Result<BTreeSet<Bytes>> {
+    ) -> Result<(BTreeSet<Bytes>, BTreeSet<Bytes>)> {
+        let mut edited = BTreeSet::new();
         watch.start_barrier();
         loop {
             let changes = watch.next().await?;
             let changes = self.batching.gather(changes, watch);
-            for (key, _) in changes.events.iter().filter_map(Event::id) {
-                keys.remove(key);
+            for event in &changes.events {
+                let Some((key, _)) = event.id() else { continue };
+                let was_wanted = keys.remove(key) | edited.remove(key);
+                if was_wanted && event.detail().is_some_and(|detail| detail.partial) {
+                    edited.insert(key.clone());
+                }
             }
             let is_last = changes.complete_to.is_some();
             self.advance(changes, watch).await?;
             if is_last {
-                return Ok(keys);
+                return Ok((keys, edited));
             }
         }
     }
@@ -208,8 +228,18 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
         let mut progress = Progress::Recorded;
         if changes.events.iter().any(|event| event.id().is_none()) {
             if !self.consumer.rescans {
-                let message = "the consumer may have missed deletions, because its position is older than the cluster \
-                               keeps them, or from before a recovery: run it with --on-reset rescan to receive all keys again";
+                let cause = match self.state.every_change {
+                    true => {
+                        "changes, because its position is older than the kept ones or from before a recovery, or it \
+                             has stopped during the existing keys"
+                    }
+                    false => {
+                        "deletions, because its position is older than the cluster keeps them, or from before a recovery"
+                    }
+                };
+                let message = format!(
+                    "the consumer may have missed {cause}: run it with --on-reset rescan to receive all keys again"
+                );
                 return Err(Error::new(Reason::ArgumentInvalid, message));
             }
             // The receiver forgets its keys at a reset, so no runner may skip them after that.
@@ -217,9 +247,13 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
             (self.handled, self.state.began) = (Handled::default(), self.now().0);
             self.save().await?;
         }
-        let (skipped, events): (Vec<_>, Vec<_>) = last_of_each_entry(changes.events)
-            .into_iter()
-            .partition(|event| self.handled.contains(event));
+        let events = if self.state.every_change {
+            changes.events
+        } else {
+            last_of_each_entry(changes.events)
+        };
+        let (skipped, events): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|event| self.handled.contains(event));
         if let Some(oldest) = events.iter().filter_map(Event::id).map(|(_, changed)| changed).min()
         {
             // An existing key has waited only since the consumer began.
@@ -365,13 +399,14 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
                     DeadLetter::decode(row)?;
                 let event =
                     match self.consumer.keyspace.get_many([&key]).await?.value.pop().flatten() {
-                        Some(entry) => Event::Put { entry, merged: true },
+                        Some(entry) => Event::Put { entry, merged: true, detail: None },
                         None if is_deletion => Event::Delete {
                             key: key.clone(),
                             version,
                             changed,
                             expired: false,
                             merged: true,
+                            detail: None,
                         },
                         // The deletion is an event of its own.
                         None => continue,
@@ -379,10 +414,15 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
                 events.insert(key, event);
             }
             // These reads may be ahead of the watch. A key that it still has events for gets those instead, in order.
-            let unchanged = self.catch_up(watch, events.keys().cloned().collect()).await?;
+            let (unchanged, edited) =
+                self.catch_up(watch, events.keys().cloned().collect()).await?;
             let events: Vec<_> = unchanged.iter().filter_map(|key| events.remove(key)).collect();
             self.deliver(&events, Progress::Unrecorded).await?;
             for row in page.rows {
+                // A partial event does not replace the rejected one, so the letter stays for another retry.
+                if edited.contains(&DeadLetter::decode(&row)?.key) {
+                    continue;
+                }
                 // A letter that was rejected again has a new version, and stays.
                 keys.transact(
                     Transaction::new().if_version(&row.key, row.version).delete(&row.key),
@@ -403,7 +443,7 @@ impl<'a, H: FnMut(Batch) -> F, F: Future<Output = Result<(), HandlerError>>> Run
     }
 
     async fn save(&mut self) -> Result<()> {
-        self.state.handled = self.handled.encode();
+        self.handled.write_to(&mut self.state);
         self.write(Transaction::new().put(self.store.key("state"), self.state.encode_to_vec()))
             .await?;
         (self.stored_at, self.has_progress) = (Instant::now(), false);

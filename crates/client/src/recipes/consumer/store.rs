@@ -8,8 +8,7 @@
 //! | `NAME/dead/HASH` | [`Letter`], under a hash of its key, because a key may be too long to append |
 
 use bytes::Bytes;
-use latitude_rpc::consumer::{NAME_LEN_MAX, State, is_name};
-use latitude_rpc::pb::v1;
+use latitude_rpc::consumer::{Letter, NAME_LEN_MAX, State, is_name};
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, Level, Reason, Result, Timestamp, WriteTime};
 use prost::Message;
@@ -21,21 +20,6 @@ use crate::api::keyspace::Keyspace;
 use crate::api::scan::Scan;
 use crate::api::watch::{Event, Position};
 use crate::model::entry::Row;
-
-/// A stored dead letter, as a protobuf message.
-#[derive(Clone, PartialEq, Message)]
-struct Letter {
-    #[prost(bytes = "bytes", tag = "1")]
-    key: Bytes,
-    #[prost(fixed64, tag = "2")]
-    changed: u64,
-    #[prost(message, tag = "3")]
-    version: Option<v1::Version>,
-    #[prost(string, tag = "4")]
-    status: String,
-    #[prost(bool, tag = "5")]
-    is_deletion: bool,
-}
 
 /// An event that the handler has rejected. It has no value, because the keyspace `consumers` has other readers.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,14 +4,15 @@
 //!   check ─▶ split at both ends of the prefix ─▶ write the row ─▶ the planner moves replicas ─▶ readiness
 //! ```
 //!
-//! The splits come first, and ranges never merge. So no range has keys of two homes.
+//! The splits come first. The row is written only while their bounds exist, and no merge removes the bound of a home. So no
+//! range has keys of two homes.
 
 pub(crate) mod readiness;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{Counter, Home, Homes, KeyspaceOptions, key};
+use latitude_directory::{Counter, Directory, Home, Homes, KeyspaceOptions, key};
 use latitude_placement::geography::RoundTrips;
 use latitude_placement::{PerRegion, ReplicaSet, home_voters};
 use latitude_rpc::pb::v1;
@@ -24,6 +25,7 @@ use crate::admin::invalid;
 use crate::admin::ranges::split_range;
 use crate::cluster::Cluster;
 use crate::control::loads::Loads;
+use crate::control::merge;
 use crate::control::records::{goal, node_info};
 use crate::kv::{Kv, meta};
 
@@ -57,9 +59,16 @@ pub(crate) async fn set(kv: &Kv, request: v1::SetHomeRequest) -> Result<v1::SetH
                 split_at(kv, &keyspace.name, bound, deadline).await?;
             }
         }
+        let needed =
+            if request.remove || !changed { Vec::new() } else { bounds(&requested.prefix) };
+        let Some(bounds) = rows_at(&kv.cluster.catalog.current(), keyspace.id, &needed) else {
+            sleep(SPLIT_PAUSE).await;
+            continue;
+        };
         // The write fails if another command has changed a home in the meantime.
         if !changed
-            || write(kv, keyspace.id, directory.homes_row(keyspace.id), homes, deadline).await?
+            || write(kv, keyspace.id, directory.homes_row(keyspace.id), bounds, homes, deadline)
+                .await?
         {
             kv.replicas.refresh_catalog().await;
             return Ok(v1::SetHomeReply { changed });
@@ -124,18 +133,38 @@ pub(super) async fn place(
     Ok(())
 }
 
-/// Replaces the `known` row. Returns whether that was still the stored one.
+/// The rows of the ranges that start at these bounds, if a merge could remove them. `None` if one has begun to.
+fn rows_at(
+    directory: &Directory,
+    keyspace: KeyspaceId,
+    bounds: &[Vec<u8>],
+) -> Option<Vec<meta::Condition>> {
+    let row_at = |bound: &Vec<u8>| {
+        let range = directory.range_at(keyspace, bound)?;
+        (range.span.start() == bound && range.merging().is_none())
+            .then(|| (key::range(range.id), directory.stored(range)))
+    };
+    bounds.iter().filter(|_| merge::why_unavailable(directory).is_none()).map(row_at).collect()
+}
+
+/// Replaces the `known` row. Returns whether that was still the stored one, and the other `conditions` have held.
 pub(super) async fn write(
     kv: &Kv,
     keyspace: KeyspaceId,
     known: Option<&Homes>,
+    mut conditions: Vec<meta::Condition>,
     homes: Vec<Home>,
     deadline: Instant,
 ) -> Result<bool, Error> {
     let scopes = Homes::scoped_regions(&homes).len() as u64;
     let first_scope = meta::allocate(kv, Counter::Keyspace, scopes, deadline).await? as u32;
     let row = Homes { first_scope, homes }.encode();
-    meta::compare_and_set(kv, &key::homes(keyspace), known.map(Homes::encode), row, deadline).await
+    let (key, known) = (key::homes(keyspace), known.map(Homes::encode));
+    if conditions.is_empty() {
+        return meta::compare_and_set(kv, &key, known, row, deadline).await;
+    }
+    conditions.push((key.clone(), known));
+    meta::transact(kv, conditions, vec![(key, row)], deadline).await
 }
 
 pub(crate) fn to_wire(home: &Home) -> v1::Home {

@@ -34,14 +34,22 @@ pub(super) fn authorize_commit(
             None => check(&keyspace.name, &condition.key, &[Read])?,
         }
     }
-    commit.writes.iter().try_for_each(|(keyspace, write)| match write.op {
-        // Bounds reveal the counter's value.
-        Op::AddWithin { .. } => check(&keyspace.name, &write.key, &[Write, Read]),
-        _ => check(&keyspace.name, &write.key, &[Write]),
+    commit.writes.iter().try_for_each(|(keyspace, write)| {
+        check(&keyspace.name, &write.key, rights_in_transaction(&write.op))
     })?;
     commit.writes.iter().try_for_each(|(keyspace, write)| {
         authorize_hold(auth, principal, keyspace, &write.key, &write.op)
     })
+}
+
+/// A transaction returns no sum, so a plain add to a counter reveals nothing. Bounds, reports, and the errors of an add to
+/// a register do.
+fn rights_in_transaction(op: &Op) -> &'static [Right] {
+    if op.traits().reads_value() && !matches!(op, Op::Add { .. }) {
+        &[Write, Read]
+    } else {
+        &[Write]
+    }
 }
 
 /// Checks and logs the access to each key, up to the first denial.
@@ -110,10 +118,8 @@ fn authorize_keys(
         Operation::Scan(scan) => check(&|| scan.span.clone(), &[Read]),
         Operation::Write { transaction: Some(transaction), .. } => {
             transaction.conditions.iter().try_for_each(|of| check_key(&of.key, &[Read]))?;
-            transaction.writes.iter().try_for_each(|write| match &write.op {
-                Op::Edit(edit) if edit.report => check_key(&write.key, &[Write, Read]),
-                _ => check_key(&write.key, &[Write]),
-            })
+            let mut writes = transaction.writes.iter();
+            writes.try_for_each(|write| check_key(&write.key, rights_in_transaction(&write.op)))
         }
         // It can take a key above the size limit.
         Operation::Write { key, op: Op::Load(_), .. } => {

@@ -116,6 +116,7 @@ impl Latitude for Services {
             not_serving: not_serving.unwrap_or_default(),
             feature_level: latitude_directory::LEVEL,
             session_slots: slots::SLOT_MAX,
+            reachable_neighbours: self.cluster.reachable_neighbours().map(|node| node.0).collect(),
         }))
     }
 

@@ -249,6 +249,7 @@ impl Peer {
             MessageKind::Survey => self.survey(call),
             MessageKind::Reconciled => self.reconciled(call),
             MessageKind::Idle => self.idle(call, &body),
+            MessageKind::Merge => self.merge(call, body),
         }
     }
 
@@ -345,6 +346,16 @@ impl Peer {
         let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
         self.control.streams.on_nudge(self.id, number);
         Reply::Ready(call.success(Bytes::new()))
+    }
+
+    fn merge(&self, call: Call, body: Bytes) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move {
+            match crate::control::messages::on_message(&kv, &body).await {
+                Ok(body) => call.success(body),
+                Err(error) => call.failure(error),
+            }
+        }))
     }
 
     fn reconciled(&self, call: Call) -> Reply {

@@ -11,7 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Services, principal, status};
 use crate::admin::{
-    self, audit, deltas, explain, forward, keyspaces, moves, nodes, origins, ranges, rebalancer,
+    self, audit, deltas, explain, forward, keyspaces, merges, moves, nodes, origins, ranges,
+    rebalancer,
 };
 use crate::auth::access_log;
 use crate::cluster::status::node_statuses;
@@ -218,8 +219,33 @@ impl Admin for Services {
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
         let control = self.joined().await?;
         let forwarded = forward::is_forwarded(&request);
-        let reply = ranges::split_range(&control.kv, &logged(request)?, forwarded).await;
-        reply.map(Response::new).map_err(status)
+        let request = logged(request)?;
+        let reply = ranges::split_range(&control.kv, &request, forwarded).await.map_err(status)?;
+        if !forwarded {
+            ranges::keep_start(&control.kv, RangeId(reply.right_range_id)).await.map_err(status)?;
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn merge_ranges(
+        &self,
+        request: Request<v1::MergeRangesRequest>,
+    ) -> Result<Response<v1::MergeRangesReply>, Status> {
+        let control = self.joined().await?;
+        Box::pin(merges::merge(control, &logged(request)?)).await.map(Response::new).map_err(status)
+    }
+
+    async fn purge(
+        &self,
+        request: Request<v1::PurgeRequest>,
+    ) -> Result<Response<v1::PurgeReply>, Status> {
+        let control = self.joined().await?;
+        let request =
+            if request.get_ref().status_only { request.into_inner() } else { logged(request)? };
+        Box::pin(admin::purges::purge(&control.kv, &request))
+            .await
+            .map(Response::new)
+            .map_err(status)
     }
 
     async fn cancel_move(

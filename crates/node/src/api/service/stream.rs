@@ -140,7 +140,8 @@ async fn serve_chunk(
     replies_tx: mpsc::UnboundedSender<HeldReply>,
 ) {
     let replies = commands.into_iter().map(|(command, held, arrived)| {
-        execute_since(&gateway, &principal, command, held, arrived)
+        // The set would copy each of these large futures twice.
+        Box::pin(execute_since(&gateway, &principal, command, held, arrived))
     });
     let mut replies: FuturesUnordered<_> = replies.collect();
     while let Some(reply) = replies.next().await {

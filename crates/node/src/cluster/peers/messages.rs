@@ -122,6 +122,16 @@ impl Peers {
         pb::Closed::decode(body).map_err(|error| TransportError(format!("{leader}: {error}")))
     }
 
+    /// Sends a step of a merge to a node.
+    pub(crate) fn merge(
+        &self,
+        node: NodeId,
+        message: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        self.queue(pb::MessageKind::Merge, to, RangeId(0), Class::Heartbeat, message)
+    }
+
     /// Asks a node whether its voters of some ranges are idle. The call is queued before the future is polled.
     pub(crate) fn ask_idle(
         &self,

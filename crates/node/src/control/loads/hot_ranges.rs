@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use latitude_placement::load::Verdict;
 use latitude_placement::plan::{Cluster, Limits, is_cpu_bound, plan, split_gain};
+use latitude_range::Reader;
 use latitude_storage::{middle_key, shortest_bound};
 use latitude_types::{Key, RangeId};
 use tokio::time::Instant;
@@ -16,6 +17,9 @@ use crate::control::split::split;
 use crate::control::{Control, groups};
 use crate::kv::Kv;
 use crate::replica::handle::Replica;
+
+/// During a purge, a split waits if this many rows without a value follow its key.
+const DELETED_ROWS_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {
@@ -131,7 +135,28 @@ fn middle(kv: &Kv, handle: &Replica) -> Option<Key> {
     }
 }
 
+/// A purge checks the bounds only once, so a later one must begin an existing key.
+fn allowed_bound(kv: &Kv, range: RangeId, at: Key) -> Option<Key> {
+    let (directory, mut first) = (kv.cluster.catalog.current(), None);
+    if directory.purges().running.is_none() {
+        return Some(at);
+    }
+    let engine = &*kv.host.engine;
+    engine.block(&mut || {
+        first = Reader::new(range, engine)
+            .and_then(|base| base.first_existing(&at, DELETED_ROWS_MAX))
+            .ok();
+    });
+    let first = first??;
+    Some(match groups::of(&directory, directory.range(range)?) {
+        _ if first.as_bytes().starts_with(at.as_bytes()) => at,
+        Some(groups) => groups::first_key(groups, &first),
+        None => first.shortest_after(&at),
+    })
+}
+
 async fn split_at(kv: &Kv, range: RangeId, at: Key, cause: Cause) {
+    let Some(at) = allowed_bound(kv, range, at) else { return };
     match Box::pin(split(kv, range, at)).await {
         Ok(child) => {
             tracing::info!(%range, %child, ?cause, "split a range automatically");

@@ -13,10 +13,14 @@ pub(crate) fn is_large(
     bytes: u64,
 ) -> bool {
     bytes > host.config.thresholds.bytes && {
-        let nodes = directory.nodes().filter(|node| node.state == NodeState::Up).count();
+        let nodes: Vec<_> = directory.nodes().filter(|node| node.state == NodeState::Up).collect();
         // Further ranges do not change the limit.
-        let ranges = directory.ranges_in(record.keyspace, &KeySpan::all()).take(nodes).count();
-        bytes > host.config.thresholds.size_limit(ranges, nodes)
+        let all = KeySpan::all();
+        let ranges: Vec<_> = directory.ranges_in(record.keyspace, &all).take(nodes.len()).collect();
+        let holders = nodes
+            .iter()
+            .filter(|node| ranges.iter().any(|range| range.replica_on(node.id).is_some()));
+        bytes > host.config.thresholds.size_limit(holders.count().max(ranges.len()), nodes.len())
     }
 }
 
@@ -27,7 +31,9 @@ pub(crate) fn why_no_split(
     record: &RangeRecord,
 ) -> Option<&'static str> {
     let is_changing = record.next().is_some() || !record.leaving().is_empty();
-    why_no_splits(host, directory).or(is_changing.then_some("its replicas are changing"))
+    why_no_splits(host, directory)
+        .or(is_changing.then_some("its replicas are changing"))
+        .or(record.merging().map(|_| "it is merging"))
 }
 
 /// Why no range splits so that a half can get another leader or node. `None` if ranges do.

@@ -69,7 +69,9 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         is_size_known: loads.knows_size(record.id),
         traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
         is_unmeasured: is_unmeasured(record, loads),
-        in_cooldown: moves.recent.contains(&record.id) || splits_first(record),
+        in_cooldown: moves.recent.contains(&record.id)
+            || splits_first(record)
+            || record.merging().is_some(),
     };
     Cluster {
         nodes: directory.nodes().map(|record| (record.id, node(record))).collect(),
@@ -78,6 +80,7 @@ pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -
         splits_for_moves: why_no_split_to_move(&control.host, directory).is_none(),
         ranges: directory.ranges().map(|record| (record.id, range(record))).collect(),
         keyspaces,
+        due_pairs: Vec::new(),
     }
 }
 

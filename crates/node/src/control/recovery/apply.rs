@@ -96,6 +96,7 @@ fn stage_restart(restart: &Restart, staged: &Staged<'_>, batch: &mut Batch) -> i
         }
         Source::Log(_) | Source::Base(_) | Source::Gap => {}
     }
+    batch.delete(Column::Base, key::local::keeping(meta.id));
     let leader = LeaderToken { term: at.term, replica: at.leader };
     offline::stage_restart(meta, inspect::EntryId { leader, index: at.index }, learners, batch);
     stage_replica(meta.id, at.leader, batch);

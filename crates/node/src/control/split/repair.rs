@@ -1,4 +1,4 @@
-//! Finishes splits that a failure interrupted: writes missing records, and creates the replicas of members that did
+//! Finishes splits and merges that a failure interrupted: writes missing records, and creates the replicas of members that did
 //! not apply the split.
 //!
 //! Any replica does this, because a child may have no leader until it is done.
@@ -14,7 +14,7 @@ use latitude_types::{Epoch, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::Cluster;
-use crate::kv::Kv;
+use crate::kv::{Kv, meta};
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 
@@ -78,8 +78,9 @@ fn find_missing(cluster: &Cluster, directory: &Directory, handle: &Replica) -> V
         return Vec::new();
     }
     let Some(record) = directory.range(handle.id()) else {
-        let is_dropped = directory.range_at(handle.record.keyspace, &[]).is_none();
-        return if is_dropped { Vec::new() } else { vec![Missing::Record] };
+        let has_ended = directory.range_at(handle.record.keyspace, &[]).is_none()
+            || directory.has_ended(handle.id());
+        return if has_ended { Vec::new() } else { vec![Missing::Record] };
     };
     let (own, leadership) = (handle.group.replica(), handle.group.leadership());
     let is_other = |replica: &ReplicaId| *replica != own && cluster.is_live(replica.node);
@@ -96,9 +97,11 @@ fn find_missing(cluster: &Cluster, directory: &Directory, handle: &Replica) -> V
 async fn repair(kv: &Kv, handle: &Replica, missing: Missing) -> Result<(), String> {
     let member = match missing {
         Missing::Record => {
-            return super::write_record(kv, &handle.record)
-                .await
-                .map_err(|error| error.to_string());
+            let written = async {
+                meta::newest_with_quorum(&kv.replicas).await?;
+                super::write_record(kv, handle.id()).await
+            };
+            return written.await.map_err(|error| error.to_string());
         }
         Missing::Replica(member) => member,
     };

@@ -106,6 +106,8 @@ fn judge_replica(replica: &LostReplica, loss: &Loss, evidence: &Evidence) -> Fin
             Finding::LastCopy
         }
         Some(record) => judge_record(record, loss.node, evidence),
+        // The merged range counts among those whose keys are lost.
+        None if directory.has_ended(replica.range) => Finding::Safe,
         None if replica.generation == CHILD_GENERATION => {
             judge_unrecorded(replica, loss.node, evidence)
         }

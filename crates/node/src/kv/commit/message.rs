@@ -2,14 +2,15 @@
 //!
 //! The order of fields and variants is part of the encoding.
 
+use futures::FutureExt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use latitude_range::{Extension, PostcardError, Refusal, Step, Vote, WriteResult};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, Key, KeyspaceId, Level, NodeId, OperationId,
-    RangeId, Reason, RoutingKey, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, RangeId, Reason, RoutingKey, Timestamp,
 };
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use super::relay;
 use super::settle::own_decision;
 use crate::host::clock::with_deadline;
 use crate::kv::Kv;
+use crate::kv::meta::with_unknown_outcome;
 use crate::kv::request::Request;
 use crate::kv::serve::Serving;
 use crate::replica::handle::Replica;
@@ -113,6 +115,8 @@ pub(super) enum Served {
     SplitAt(Key),
     /// The bytes that the step would add. Negative if it frees some.
     Growth(i64),
+    /// Nothing was proposed, because the range has these keys, and so more of the transaction than the Prepare names.
+    Merged(KeySpan),
 }
 
 /// The state of a transaction in a range, and the entry of the step that has returned it.
@@ -225,36 +229,62 @@ pub(super) fn serve<'a>(kv: &'a Kv, call: &'a Call) -> BoxFuture<'a, Result<Serv
     Box::pin(async move {
         let (started, mut keys) = (Instant::now(), call.step.keys());
         keys.sort_unstable();
-        let handle = keys.first().and_then(|lowest| replica_of(kv, call.keyspace, lowest));
-        let handle = handle.ok_or_else(|| {
-            Error::new(Reason::RangeNotHere, "the node has no replica of the key")
-        })?;
-        let span = handle.group.span();
-        // If the lowest key has just left the range too, apply refuses the step.
-        if let Some(end) = span.end().filter(|end| keys[0].as_bytes() < *end)
-            && !call.step.is_within(&span)
-        {
-            return Ok(Served::SplitAt(Key::new(end)?));
-        }
-        let encoded = Extension::step(&call.step);
-        let request = Request::of_step(call, keys[0], &encoded, started)?;
-        let serving = Serving { kv, handle: &handle, request: &request, started };
-        if call.room == Room::Measure {
-            return Ok(Served::Growth(Box::pin(serving.measure_part(call.header.id)).await?));
-        }
-        let clock = request.session.as_ref().map_or(Timestamp::ZERO, |session| session.clock());
-        let admitted = kv.host.clock.admit(clock.max(call.header.clock));
-        with_deadline(serving.give_up_at(), admitted).await.map_err(|error| {
-            match error.reason {
-                Reason::IdFromFuture => Error::new(
-                    Reason::ClockUnsynced,
-                    "the clock of a replica is too far behind the transaction",
-                ),
-                _ => error,
+        let mut is_unknown = false;
+        loop {
+            let handle = keys.first().and_then(|lowest| replica_of(kv, call.keyspace, lowest));
+            let missing = || Error::new(Reason::RangeNotHere, "the node has no replica of the key");
+            let handle = handle.ok_or_else(|| with_unknown_outcome(missing(), is_unknown))?;
+            let error = match serve_at(kv, &handle, call, keys[0], started).await {
+                Ok(served) => return Ok(served),
+                Err(error) => with_unknown_outcome(error, is_unknown),
+            };
+            if !handle.blames_merge(&error)
+                || !handle.wait_for_merge(&kv.replicas, started + call.timeout).await
+            {
+                return Err(error);
             }
-        })?;
-        Ok(Served::Voted(Box::new(Box::pin(serving.log_step(call, encoded)).await?)))
+            is_unknown = error.may_have_applied();
+        }
     })
+}
+
+async fn serve_at(
+    kv: &Kv,
+    handle: &Replica,
+    call: &Call,
+    lowest: &Key,
+    started: Instant,
+) -> Result<Served, Error> {
+    let span = handle.group.span();
+    // If the lowest key has just left the range too, apply refuses the step.
+    if let Some(end) = span.end().filter(|end| lowest.as_bytes() < *end)
+        && !call.step.is_within(&span)
+    {
+        return Ok(Served::SplitAt(Key::new(end)?));
+    }
+    let encoded = Extension::step(&call.step);
+    let request = Request::of_step(call, lowest, &encoded, started)?;
+    let serving = Serving { kv, handle, request: &request, started };
+    if call.room == Room::Measure {
+        return Ok(Served::Growth(Box::pin(serving.measure_part(call.header.id)).await?));
+    }
+    if let Step::Prepare(prepare) = &call.step {
+        if prepare.lacks_keys_in(call.keyspace, &span) {
+            return Ok(Served::Merged(span));
+        }
+        with_deadline(serving.give_up_at(), handle.admit_prepare(call.header.clock).map(Ok))
+            .await?;
+    }
+    let clock = request.session.as_ref().map_or(Timestamp::ZERO, |session| session.clock());
+    let admitted = kv.host.clock.admit(clock.max(call.header.clock));
+    with_deadline(serving.give_up_at(), admitted).await.map_err(|error| match error.reason {
+        Reason::IdFromFuture => Error::new(
+            Reason::ClockUnsynced,
+            "the clock of a replica is too far behind the transaction",
+        ),
+        _ => error,
+    })?;
+    Ok(Served::Voted(Box::new(Box::pin(serving.log_step(call, encoded)).await?)))
 }
 
 /// The replica on this node that has a key. It may have applied a split that the directory lacks.

@@ -45,6 +45,19 @@ impl Part {
             .collect()
     }
 
+    /// Whether a key or a span of this part is in a range.
+    pub(super) fn overlaps(&self, keyspace: KeyspaceId, range: &KeySpan) -> bool {
+        self.keyspace == keyspace
+            && (self.keys.iter().any(|key| range.contains(key.as_bytes()))
+                || !self.spans.within(range).is_empty())
+    }
+
+    /// One part with the keys and spans of several.
+    pub(super) fn join(keyspace: KeyspaceId, parts: Vec<Self>) -> Self {
+        let spans: Vec<_> = parts.iter().flat_map(|part| part.spans.iter().cloned()).collect();
+        Self::new(keyspace, parts.into_iter().flat_map(|part| part.keys).collect(), spans.into())
+    }
+
     /// The keys from `bound` on, and those below it, after a split that the directory lacks.
     pub(super) fn split_at(&self, bound: &Key) -> [Self; 2] {
         [KeySpan::new(bound.as_bytes(), None), KeySpan::new(&[], Some(bound.as_bytes()))].map(

@@ -24,7 +24,7 @@ use crate::kv::demand::{covers, is_conditional, keys_of};
 use crate::kv::request::{
     Operation, Request, TIMEOUT_MAX, WriteId, keyspace_of, timeout_of, transaction, ttl_of,
 };
-use crate::kv::{Kv, lookup};
+use crate::kv::{Kv, lookup, router};
 
 /// The most bytes in the keys and span bounds of a transaction. The record in each of its ranges has them all.
 const KEY_BYTES_MAX: usize = 256 << 10;
@@ -86,6 +86,7 @@ impl Kv {
             let write = transaction::write(write, ttl, &keyspace).map_err(|error| {
                 with_key(error, wire, wire.conditions.len() + writes.len(), &keyspace)
             })?;
+            router::check_enabled(&self.cluster, &write.op)?;
             if matches!(&write.op, Op::Edit(edit) if edit.report) {
                 let message = "an edit in this transaction cannot have a report: read the key in the transaction";
                 return Err(Error::new(Reason::ArgumentInvalid, message));

@@ -138,6 +138,9 @@ impl<'a> Round<'a> {
             };
             let Some((part, result)) = next else { return };
             match result {
+                // A merge has made it a piece of another part.
+                _ if !self.replies.contains_key(&part) => {}
+                Ok(Served::Merged(span)) => unsent = vec![self.join_parts(part.keyspace, &span)],
                 Ok(Served::Voted(voted)) => _ = self.replies.insert(part, Some(Ok(voted))),
                 Err(error) => _ = self.replies.insert(part, Some(Err(error))),
                 Ok(Served::Growth(_)) => unreachable!("no phase is a measurement"),
@@ -148,6 +151,23 @@ impl<'a> Round<'a> {
                 }
             }
         }
+    }
+
+    /// Replaces the parts with keys in a merged range that the directory lacks by one, because a range votes once.
+    fn join_parts(&mut self, keyspace: KeyspaceId, range: &KeySpan) -> Part {
+        let pieces: Vec<_> = self
+            .replies
+            .extract_if(.., |part, _| part.overlaps(keyspace, range))
+            .map(|(part, _)| part)
+            .collect();
+        let granted = pieces
+            .iter()
+            .filter_map(|part| self.granted_bytes.remove(part))
+            .reduce(u32::saturating_add);
+        let joined = Part::join(keyspace, pieces);
+        self.granted_bytes.extend(granted.map(|bytes| (joined.clone(), bytes)));
+        self.replies.insert(joined.clone(), None);
+        joined
     }
 
     /// Sends the outcome of the votes to all parts that need it.

@@ -94,7 +94,7 @@ impl Serving<'_> {
     /// Describes the end of the oldest hold on the range's tombstones.
     fn oldest_hold(&self) -> Option<String> {
         let (keyspace, bounds) = (self.handle.record.keyspace, self.handle.group.span());
-        let oldest = self.kv.replicas.holds.lock().oldest(keyspace, &bounds, Timestamp::ZERO)?;
+        let oldest = self.kv.replicas.holds.lock().oldest(keyspace, &bounds, |_, _| true)?;
         let is_oldest = |(_, mark): &(KeySpan, Timestamp)| *mark == oldest;
         let consumers = self.kv.consumers.lock();
         Some(match consumers.iter().find(|consumer| consumer.marks.iter().any(is_oldest)) {

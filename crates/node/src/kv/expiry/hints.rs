@@ -1,4 +1,6 @@
 //! Reads and maintains the expiry hints in the store. A hint names a key and a time at which it may be due.
+//!
+//! The scan after a snapshot also writes the index rows of its kept changes.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -7,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_consensus::{Hints, Work};
 use latitude_range::{EXPIRE_KEYS_MAX, HIDDEN_HINT, ValueRow};
+use latitude_storage::key::base::RowKind;
 use latitude_storage::key::{self, Span};
 use latitude_storage::{Batch, Column, Engine, Lane, Tier, offload};
 use latitude_types::{Key, KeyspaceId, Timestamp};
 use tokio::time::sleep;
 
-use super::orphans::Orphans;
+use super::orphans::{self, Orphans};
 use crate::kv::Kv;
 
 /// The most bytes of rows in one chunk. The entry that expires them reads them again.
@@ -156,12 +159,15 @@ async fn hint_all(kv: &Kv) -> Result<()> {
                 let store = Arc::clone(engine);
                 let hint = move || hint_rows(&*store, rows);
                 let (first, bytes);
+                let hinting = kv.expirer.hinting.lock().await;
                 (first, bytes, rest) = offload(&**engine, Lane::Background, hint).await?;
+                drop(hinting);
                 shared.expiry_hints().written(first);
                 // As expiry, these large chunks would delay the keys that are due.
                 shared.background().spend(Work::Snapshot, bytes).await;
                 sleep(PACE).await;
             }
+            orphans::check_index_again(kv).await?;
             let (store, shared) = (Arc::clone(engine), shared.clone());
             let finish = move || shared.expiry_hints().hinted(&*store, keys);
             Ok(offload(&**engine, Lane::Background, finish).await?)
@@ -182,8 +188,17 @@ fn hint_rows(engine: &dyn Engine, rows: Span) -> Result<(Timestamp, usize, Optio
             break;
         }
         bytes += ROW_LEN + row.len();
-        let of = key::base::decode(&row_key).filter(|of| of.kind == key::base::RowKind::Value);
-        let Some(of) = of else { continue };
+        let Some(of) = key::base::decode(&row_key) else { continue };
+        if let RowKind::Change(id) = of.kind {
+            batch.put(
+                Column::Node,
+                key::node::change(id),
+                key::node::changed_key(of.keyspace, &of.key),
+            );
+        }
+        if of.kind != RowKind::Value {
+            continue;
+        }
         for (expires, value) in hints_of(&ValueRow::decode(&row)?) {
             batch.put(Column::Node, key::node::expiry(expires, of.keyspace, &of.key), value);
             first = first.min(expires);

@@ -1,4 +1,5 @@
-//! Deletes the hints of keys that have left this node with their replica. A hint contains its key.
+//! Deletes the hints of keys that have left this node with their replica. A hint contains its key. So does the index
+//! row of a kept change, which also stays behind if a snapshot replaces its base.
 //!
 //! Hints are sorted by time, so a pass reads all of them. A row in the store marks a complete pass, and the deletion of
 //! a replica removes that row. So a pass begins again after a crash, and runs once in the store of an older release.
@@ -33,7 +34,10 @@ pub(super) struct Orphans {
 struct Pass {
     /// The number of deletions before its start.
     deletions: u64,
-    unread: Option<Span>,
+    /// Whether it also deletes the hints of absent keys in open replicas. They would otherwise stay until they are due.
+    is_thorough: bool,
+    /// The next span is the last.
+    unread: Vec<Span>,
     read_bytes: usize,
     deleted_bytes: usize,
 }
@@ -44,9 +48,6 @@ impl Orphans {
     }
 
     /// Examines one chunk, if a pass is due.
-    ///
-    /// Only the task that writes the hints of snapshots may call this. If a replica returns during a chunk, that task
-    /// then writes its hints afterwards.
     pub(super) async fn step(&mut self, kv: &Kv) -> Result<()> {
         let (engine, bases) = (&kv.host.engine, kv.replicas.snapshots.bases());
         let is_due = self.covered != Some(bases.deletions())
@@ -55,7 +56,7 @@ impl Orphans {
             return Ok(());
         }
         self.rests_until = Some(Instant::now() + REST);
-        let mut pass = match self.pass.take() {
+        let pass = match self.pass.take() {
             Some(pass) => pass,
             None => {
                 let _unchanged = bases.lock().await;
@@ -66,20 +67,15 @@ impl Orphans {
                 Pass::new(bases.deletions())
             }
         };
-        let (of_thread, read_before) = (kv.clone(), pass.read_bytes);
-        let examine = move || {
-            let is_here = |keyspace, key: &Key| has_replica(&of_thread, keyspace, key);
-            pass.examine(&*of_thread.host.engine, is_here).map(|()| pass)
-        };
-        let pass = offload(&**engine, Lane::Background, examine).await?;
-        if pass.unread.is_some() {
-            kv.replicas.shared.background().spend(Work::Sweep, pass.read_bytes - read_before).await;
+        let pass = pass.step(kv).await?;
+        if !pass.unread.is_empty() {
             self.pass = Some(pass);
             return Ok(());
         }
         if pass.is_worth_a_compaction() {
             let store = Arc::clone(engine);
-            let compact = move || store.compact(Column::Node, all_hints());
+            let compact =
+                move || all_rows().into_iter().for_each(|rows| store.compact(Column::Node, rows));
             offload(&**engine, Lane::Background, compact).await;
         }
         let _unchanged = bases.lock().await;
@@ -95,31 +91,58 @@ impl Orphans {
 
 impl Pass {
     fn new(deletions: u64) -> Self {
-        Self { deletions, unread: Some(all_hints()), read_bytes: 0, deleted_bytes: 0 }
+        Self { deletions, is_thorough: false, unread: all_rows(), read_bytes: 0, deleted_bytes: 0 }
     }
 
-    /// Deletes those of the next hints whose rows are gone. `is_here` only saves reads: a replica that is not open, or
-    /// that the directory lacks, still needs its hints.
+    /// Examines one chunk. If a replica returns meanwhile, its hints are written afterwards.
+    async fn step(mut self, kv: &Kv) -> Result<Self> {
+        let (of_thread, read_before) = (kv.clone(), self.read_bytes);
+        let examine = move || {
+            let applied = |keyspace, key: &Key| applied_here(&of_thread, keyspace, key);
+            self.examine(&*of_thread.host.engine, applied).map(|()| self)
+        };
+        let hinting = kv.expirer.hinting.lock().await;
+        let pass = offload(&*kv.host.engine, Lane::Background, examine).await?;
+        drop(hinting);
+        if !pass.unread.is_empty() {
+            kv.replicas.shared.background().spend(Work::Sweep, pass.read_bytes - read_before).await;
+        }
+        Ok(pass)
+    }
+
+    /// Deletes those of the next hints and index rows whose rows in the base are gone. `applied` returns the time of the last
+    /// entry of a key's open replica.
     fn examine(
         &mut self,
         engine: &dyn Engine,
-        is_here: impl Fn(KeyspaceId, &Key) -> bool,
+        applied: impl Fn(KeyspaceId, &Key) -> Option<Timestamp>,
     ) -> Result<()> {
-        let Some(hints) = self.unread.take() else { return Ok(()) };
+        let Some(rows) = self.unread.pop() else { return Ok(()) };
         let (view, mut batch) = (engine.snapshot_in(Tier::Bulk), Batch::new());
-        for (count, found) in view.scan(Column::Node, hints.scan()).enumerate() {
-            let (hint, _) = found?;
+        let is_gone = |row: Vec<u8>| matches!(view.get(Column::Base, &row), Ok(None));
+        for (count, found) in view.scan(Column::Node, rows.clone().scan()).enumerate() {
+            let (row, content) = found?;
             if count == CHUNK_LEN {
-                self.unread = Some(Span { start: hint.to_vec(), ..all_hints() });
+                self.unread.push(Span { start: row.to_vec(), ..rows });
                 break;
             }
-            self.read_bytes += hint.len();
-            if let Some((_, keyspace, key)) = key::node::decode_expiry(&hint)
-                && !is_here(keyspace, &key)
-                && matches!(view.get(Column::Base, &key::base::value_key(keyspace, &key)), Ok(None))
-            {
-                self.deleted_bytes += hint.len();
-                batch.delete(Column::Node, hint.to_vec());
+            self.read_bytes += row.len() + content.len();
+            let is_orphan = if let Some((_, keyspace, key)) = key::node::decode_expiry(&row) {
+                // The first check only saves reads. A replica that is not open, or that the directory lacks, needs its hints.
+                (self.is_thorough || applied(keyspace, &key).is_none())
+                    && is_gone(key::base::value_key(keyspace, &key))
+            } else if let Some((id, keyspace, key)) = key::node::decode_change(&row, &content) {
+                let change = key::base::change_key(keyspace, &key, id);
+                // A replica that is behind an earlier one may write the same two rows again at any moment.
+                is_gone(change.clone())
+                    && applied(keyspace, &key).is_none_or(|applied| applied >= id.time)
+                    && matches!(engine.get(Column::Base, &change), Ok(None))
+            } else {
+                false
+            };
+            if is_orphan {
+                self.deleted_bytes += row.len() + content.len();
+                batch.delete(Column::Node, row.to_vec());
             }
         }
         if batch.is_empty() { Ok(()) } else { engine.write(batch) }
@@ -134,10 +157,36 @@ fn all_hints() -> Span {
     key::node::expiries_from(Timestamp::ZERO)
 }
 
-fn has_replica(kv: &Kv, keyspace: KeyspaceId, key: &Key) -> bool {
-    let range = kv.cluster.catalog.current().range_of(keyspace, key).map(|range| range.id);
-    let handle = range.and_then(|range| kv.replicas.get(range));
-    handle.is_some_and(|handle| handle.group.span().contains(key.as_bytes()))
+fn all_rows() -> Vec<Span> {
+    vec![key::node::all_changes(), all_hints()]
+}
+
+fn applied_here(kv: &Kv, keyspace: KeyspaceId, key: &Key) -> Option<Timestamp> {
+    let range = kv.cluster.catalog.current().range_of(keyspace, key)?.id;
+    let handle = kv.replicas.get(range).filter(|it| it.group.span().contains(key.as_bytes()))?;
+    Some(handle.group.applied_position().1.time)
+}
+
+/// Deletes every hint and index row whose row in the base is gone.
+pub(crate) async fn drop_hints_of_absent_keys(kv: &Kv) -> Result<()> {
+    let mut pass = Pass { is_thorough: true, ..Pass::new(0) };
+    while !pass.unread.is_empty() {
+        pass = pass.step(kv).await?;
+    }
+    Ok(())
+}
+
+/// Requests a pass if the node has index rows. Call it after the scan of a snapshot, which may lack the changes of some.
+pub(super) async fn check_index_again(kv: &Kv) -> Result<()> {
+    let (store, bases) = (Arc::clone(&kv.host.engine), kv.replicas.snapshots.bases());
+    let first =
+        move || store.scan(Column::Node, key::node::all_changes().scan()).next().transpose();
+    if offload(&*kv.host.engine, Lane::Background, first).await?.is_some() {
+        let (_changing, mut batch) = (bases.lock().await, Batch::new());
+        bases.stage_deletion(&mut batch);
+        kv.host.engine.write(batch)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -162,9 +211,9 @@ mod tests {
             }
             engine.write(batch).unwrap();
             let mut pass = Pass::new(0);
-            for is_last in [false, true] {
-                pass.examine(&engine, |_, _| false).unwrap();
-                assert_eq!(pass.unread.is_none(), is_last);
+            for is_last in [false, false, true] {
+                pass.examine(&engine, |_, _| None).unwrap();
+                assert_eq!(pass.unread.is_empty(), is_last);
             }
             assert_eq!(engine.scan(Column::Node, all_hints().scan()).count(), kept);
             assert_eq!(pass.is_worth_a_compaction(), compacts);

@@ -10,9 +10,6 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason};
 use prost::Message;
 
-/// The most bytes of names and values in an edit with several changes.
-const EDIT_BYTES_MAX: usize = 1 << 20;
-
 pub(super) fn parse_edit(wire: &v1::Edit, value_type: ValueType) -> Result<Op, Error> {
     if !wire.load.is_empty() {
         return parse_load(wire, value_type);
@@ -37,8 +34,8 @@ pub(super) fn parse_edit(wire: &v1::Edit, value_type: ValueType) -> Result<Op, E
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let op = Op::Edit(Box::new(edit));
-    if distinct > 1 && op.traits().data_len > EDIT_BYTES_MAX {
-        let message = format!("the edit has more than {EDIT_BYTES_MAX} bytes: split it");
+    if distinct > 1 && op.traits().data_len > v1::Edit::BYTES_MAX {
+        let message = format!("the edit has more than {} bytes: split it", v1::Edit::BYTES_MAX);
         return Err(Error::new(Reason::BatchTooLarge, message));
     }
     Ok(op)

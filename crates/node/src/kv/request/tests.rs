@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use latitude_directory::KeyspaceOptions;
-use latitude_range::{Expected, Precondition, Value};
+use latitude_range::{Expected, NewValue, Precondition, Update, Value};
 use latitude_rpc::ToWire;
 use latitude_types::{ClusterId, Timestamp, Writer};
 use v1::command::Operation as Wire;
@@ -11,6 +11,7 @@ use crate::kv::values;
 
 pub(super) fn keyspace(value_type: ValueType) -> KeyspaceRecord {
     KeyspaceRecord {
+        id: latitude_types::KeyspaceId::FIRST_USER,
         name: "things".into(),
         value_type,
         default_level: Level::Sequential,
@@ -26,6 +27,7 @@ pub(super) fn with_options(value_type: ValueType) -> KeyspaceRecord {
         default_ttl: Some(Duration::from_secs(60)),
         group_separator: b"/".into(),
         keep_deletes: None,
+        keep_changes: None,
         uncompressed: false,
         max_size: None,
     };
@@ -96,7 +98,7 @@ fn delete() -> Wire {
 }
 
 fn add(least: Option<i64>, most: Option<i64>) -> Wire {
-    Wire::CounterAdd(v1::CounterAdd { key: bytes("k"), amount: 3, least, most })
+    Wire::CounterAdd(v1::CounterAdd { key: bytes("k"), amount: 3, least, most, must_exist: false })
 }
 
 fn set_add(element: &str) -> Wire {
@@ -130,10 +132,22 @@ pub(super) fn writes() -> Vec<(Wire, Op, &'static [ValueType], &'static [ValueTy
     let reset = v1::CounterReset { key: key.clone() };
     let enable = v1::FlagEnable { key: key.clone() };
     let disable = v1::FlagDisable { key };
+    let update = |value| Op::Update(Box::new(Update { value, keeps_expiry: true }));
+    let sum = |least| update(NewValue::Sum { amount: 3, least, most: None, must_exist: false });
+    let swapped = update(NewValue::GivenIf(Expected::Absent, value.clone()));
     vec![
         (put("v", ""), Op::Put { value: value.clone() }, &[Register, Siblings], &[]),
         (delete(), Op::Delete, &[Register, Siblings, Counter, Set, Map], &[Counter]),
         (cas(), absent, &[Register], &[Register]),
+        (
+            put("v", "").keeping_expiry(),
+            update(NewValue::Given(value.clone())),
+            &[Register],
+            &[Register],
+        ),
+        (cas().keeping_expiry(), swapped, &[Register], &[Register]),
+        (add(None, None), sum(None), &[Register], &[Register]),
+        (add(Some(0), None), sum(Some(0)), &[Register], &[Register]),
         (add(None, None), Op::Add { amount: 3 }, &[Counter], &[]),
         (add(Some(0), None), bounded, &[Counter], &[Counter]),
         (Wire::CounterReset(reset), Op::Reset, &[Counter], &[Counter]),
@@ -148,10 +162,12 @@ pub(super) fn writes() -> Vec<(Wire, Op, &'static [ValueType], &'static [ValueTy
 
 #[test]
 fn a_write_is_accepted_only_by_the_types_that_support_it() {
-    for (wire, op, types, _) in writes() {
+    for (wire, ..) in writes() {
         for value_type in ValueType::ALL {
             let parsed = parse(value_type, Some(Level::Strict), wire.clone()).map(op_of);
-            let expected = types.contains(&value_type).then(|| op.clone());
+            let mut rows = writes().into_iter();
+            let expected =
+                rows.find(|row| row.0 == wire && row.2.contains(&value_type)).map(|row| row.1);
             assert_eq!(parsed, expected.ok_or(Reason::TypeMismatch), "{wire:?} {value_type}");
         }
     }
@@ -365,7 +381,8 @@ fn a_transaction_is_checked_for_its_size_its_group_and_its_parts() {
     let exists = |key| vec![condition(key, Exists(true))];
     let puts = |count| (0..count).map(|key| transact_put(&format!("7/{key}"), None)).collect();
     let equals = |len| vec![condition("7/a", Value(vec![0; len].into()))];
-    let bounded = v1::CounterAdd { key: bytes("k"), amount: 1, least: Some(0), most: None };
+    let bounded =
+        v1::CounterAdd { key: bytes("k"), amount: 1, least: Some(0), ..Default::default() };
     let operation = Some(v1::transact_write::Operation::CounterAdd(bounded));
     let bounded = v1::TransactWrite { ttl_ms: None, operation };
     for (value_type, conditions, writes, reason) in [

@@ -75,7 +75,10 @@ pub(crate) fn written_twice(key: &Key) -> Error {
 /// Rejects keys of two groups even if they are in one range today, because the next split may separate them.
 fn check_group(first: &Key, other: &Key, keyspace: &KeyspaceRecord) -> Result<(), Error> {
     let options = &keyspace.options;
-    if options.group_of(first.as_bytes()) == options.group_of(other.as_bytes()) {
+    // The meta range never splits.
+    if keyspace.id == latitude_types::KeyspaceId::META
+        || options.group_of(first.as_bytes()) == options.group_of(other.as_bytes())
+    {
         return Ok(());
     }
     let advice = match options.group_separator.escape_ascii().to_string().as_str() {
@@ -135,6 +138,7 @@ pub(crate) fn write(
     use v1::transact_write::Operation as Write;
     let command = match wire.operation.clone() {
         Some(Write::Put(write)) => Command::Put(write),
+        Some(Write::PutKeepingExpiry(write)) => Command::PutKeepingExpiry(write),
         Some(Write::Delete(write)) => Command::Delete(write),
         Some(Write::CounterAdd(write)) => Command::CounterAdd(write),
         Some(Write::CounterReset(write)) => Command::CounterReset(write),
@@ -151,10 +155,11 @@ pub(crate) fn write(
             return Err(Error::new(Reason::Malformed, message));
         }
     };
-    let (key, op, removed_ids) = parse_op(&command, keyspace)?;
+    let ttl = wire.ttl_ms.map(ttl_of).transpose()?.or(ttl);
+    let (key, op, removed_ids) = parse_op(&command, ttl.is_some(), keyspace)?;
     if matches!(op, Op::Load(_)) {
         return Err(Error::new(Reason::ArgumentInvalid, "a transaction cannot contain a load"));
     }
-    let ttl = ttl_of_write(&op, wire.ttl_ms.map(ttl_of).transpose()?.or(ttl), keyspace);
+    let ttl = ttl_of_write(&op, ttl, keyspace);
     Ok(TransactionWrite { key, op, removed_ids, ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64) })
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_directory::KeyspaceRecord;
-use latitude_range::{Expected, LockOp, Op, ValueType};
+use latitude_range::{Expected, INTEGER_LEN_MAX, LockOp, NewValue, Op, Update, ValueType};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation as Wire;
@@ -26,7 +26,7 @@ pub(super) fn parse_write(
     ttl_ms: Option<u64>,
     keyspace: &KeyspaceRecord,
 ) -> Result<Operation, Error> {
-    let (key, op, context) = parse_op(wire, keyspace)?;
+    let (key, op, context) = parse_op(wire, ttl_ms.is_some(), keyspace)?;
     if matches!(op, Op::Lock(_)) && !keyspace.log_only {
         let message = format!(
             "the keyspace {:?} cannot have locks, because a causal write could overwrite them: use the \
@@ -66,8 +66,10 @@ pub(super) fn ttl_of_write(
 }
 
 /// Parses the key, operation and context of a write, and checks them against the keyspace's type and size limits.
+/// `has_ttl` is false if the write has at most the keyspace's default TTL.
 pub(super) fn parse_op(
     wire: &Wire,
+    has_ttl: bool,
     keyspace: &KeyspaceRecord,
 ) -> Result<(Key, Op, Vec<OperationId>), Error> {
     let none = Bytes::new();
@@ -75,7 +77,22 @@ pub(super) fn parse_op(
         Wire::Put(put) => (&put.key, Op::Put { value: put.value.clone() }, &put.context),
         Wire::Delete(delete) => (&delete.key, Op::Delete, &delete.context),
         Wire::CompareAndSet(cas) => (&cas.key, compare_and_set(cas)?, &none),
-        Wire::CounterAdd(add) => (&add.key, counter_add(add)?, &none),
+        Wire::PutKeepingExpiry(put) => {
+            (&put.key, update(NewValue::Given(put.value.clone()), true), &put.context)
+        }
+        Wire::CompareAndSetKeepingExpiry(cas) => {
+            let op = match compare_and_set(cas)? {
+                Op::CompareAndSet { expected, new_value: Some(value) } => {
+                    update(NewValue::GivenIf(expected, value), true)
+                }
+                _ => {
+                    let message = "a compare-and-set that deletes its key cannot keep the expiry";
+                    return Err(Error::new(Reason::ArgumentInvalid, message));
+                }
+            };
+            (&cas.key, op, &none)
+        }
+        Wire::CounterAdd(add) => (&add.key, parse_add(add, has_ttl, keyspace.value_type)?, &none),
         Wire::CounterReset(reset) => (&reset.key, Op::Reset, &none),
         Wire::SetAdd(add) => (&add.key, Op::SetAdd { element: add.element.clone() }, &none),
         Wire::SetRemove(remove) => {
@@ -109,6 +126,7 @@ pub(super) fn parse_op(
         | Wire::Query(_)
         | Wire::Transact(_)
         | Wire::Commit(_)
+        | Wire::DeletePrefix(_)
         | Wire::Join(_) => {
             return Err(Error::new(Reason::Internal, "the operation is not a write of one key"));
         }
@@ -139,11 +157,23 @@ fn compare_and_set(cas: &v1::CompareAndSet) -> Result<Op, Error> {
     Ok(Op::CompareAndSet { expected, new_value: cas.new_value.clone() })
 }
 
-fn counter_add(add: &v1::CounterAdd) -> Result<Op, Error> {
-    let v1::CounterAdd { amount, least, most, .. } = *add;
+fn update(value: NewValue, keeps_expiry: bool) -> Op {
+    Op::Update(Box::new(Update { value, keeps_expiry }))
+}
+
+fn parse_add(add: &v1::CounterAdd, has_ttl: bool, value_type: ValueType) -> Result<Op, Error> {
+    let v1::CounterAdd { amount, least, most, must_exist, .. } = *add;
     if least.zip(most).is_some_and(|(least, most)| least > most) {
         let message = "invalid bounds: `least` is greater than `most`";
         return Err(Error::new(Reason::ArgumentInvalid, message));
+    }
+    if value_type == ValueType::Register {
+        return Ok(update(NewValue::Sum { amount, least, most, must_exist }, !has_ttl));
+    }
+    if must_exist {
+        let message =
+            format!("`must_exist` is only for an add to a register, not to a {value_type}");
+        return Err(Error::new(Reason::TypeMismatch, message).with_remedy());
     }
     Ok(match (least, most) {
         (None, None) => Op::Add { amount },
@@ -181,6 +211,13 @@ fn check_sizes(op: &Op, keyspace: &KeyspaceRecord) -> Result<(), Error> {
             }
             new_value.as_ref().map_or(Ok(()), |value| fits("value", value))
         }
+        Op::Update(update) => match &update.value {
+            NewValue::GivenIf(Expected::Value(expected), value) => {
+                fits("expected value", expected).and_then(|()| fits("value", value))
+            }
+            NewValue::Given(value) | NewValue::GivenIf(_, value) => fits("value", value),
+            NewValue::Sum { .. } => fits("longest sum", &Bytes::from_static(&[0; INTEGER_LEN_MAX])),
+        },
         Op::SetAdd { element } | Op::SetRemove { element } => is_name("element", element),
         Op::MapPut { field, value } => {
             is_name("field", field)?;

@@ -1,4 +1,4 @@
-//! Finds the replica on this node that holds a request's keys. Replicas and the directory learn of a split at
+//! Finds the replica on this node that holds a request's keys. Replicas and the directory learn of a split or a merge at
 //! different times. The replica's applied state decides.
 
 use std::time::Duration;
@@ -10,6 +10,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::next_leader;
 use crate::kv::Kv;
+use crate::kv::deadlines::give_up_at;
+use crate::kv::meta::with_unknown_outcome;
 use crate::kv::request::Request;
 use crate::kv::serve::{self, Answer};
 use crate::replica::handle::Replica;
@@ -53,7 +55,7 @@ pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(),
     }
 }
 
-/// Serves a request from a replica, or from its child if it splits first. A write keeps its id.
+/// Serves a request from a replica, or from the range that takes over its keys in a split or a merge. A write keeps its id.
 pub(super) async fn serve(
     kv: &Kv,
     handle: &Replica,
@@ -61,7 +63,7 @@ pub(super) async fn serve(
     started: Instant,
 ) -> Result<Answer, Error> {
     let mut handle = handle.clone();
-    let mut has_waited = false;
+    let (mut has_waited, mut is_unknown) = (false, false);
     loop {
         if !has_keys(&handle, request) {
             Mark::RequestFollowsSplit.hit();
@@ -72,15 +74,26 @@ pub(super) async fn serve(
                     "range {} has split, and the key's new range is not open on this node yet: retry",
                     handle.id()
                 );
-                Error::new(Reason::ReplicaBehind, message)
+                with_unknown_outcome(Error::new(Reason::ReplicaBehind, message), is_unknown)
             })?;
         }
         // Only the error lives across the waits below. The whole result would enlarge the future of every command.
         let error = match serve::serve(kv, &handle, request, started).await {
             Ok(answer) => return Ok(answer),
-            Err(error) => error,
+            Err(error) => with_unknown_outcome(error, is_unknown),
         };
         match error.reason {
+            // Without an id, another run would be another write.
+            _ if handle.blames_merge(&error)
+                && (request.id.is_some() || !error.may_have_applied()) =>
+            {
+                is_unknown = error.may_have_applied();
+                let until = give_up_at(&kv.cluster, request.deadline, started);
+                if !Box::pin(handle.wait_for_merge(&kv.replicas, until)).await {
+                    return Err(error);
+                }
+                handle = by_keys(kv, &handle.record, request).ok_or(error)?;
+            }
             Reason::RangeMoved => {
                 // A split is applied to the base shortly before it is published.
                 let mut origins = handle.group.origins();
@@ -91,7 +104,9 @@ pub(super) async fn serve(
                     return Err(error);
                 }
             }
-            Reason::NoLeader if !error.may_have_applied() && !has_waited && is_new(&handle) => {
+            Reason::NoLeader
+                if (is_unknown || !error.may_have_applied()) && !has_waited && is_new(&handle) =>
+            {
                 has_waited = true;
                 next_leader(&handle, request.deadline).await.ok_or(error)?;
             }
@@ -100,7 +115,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Whether the replica is the child of a split and is still in its first election.
+/// Whether the replica comes from a split or a merge, and is still in its first election.
 fn is_new(handle: &Replica) -> bool {
     handle.record.epoch.0 > 1 && handle.group.applied_position().0.index == 0
 }

@@ -45,6 +45,8 @@ pub(super) struct Cursor {
     span: KeySpan,
     /// The node of the current or last poll.
     node: Option<NodeId>,
+    /// The keys of the range that has served the last poll.
+    served_by: Option<KeySpan>,
     /// Whether the last poll on that node has succeeded.
     is_open: bool,
     /// Whether that node has more changes than the last poll returned.
@@ -72,6 +74,7 @@ impl Cursor {
         Self {
             span,
             node: None,
+            served_by: None,
             is_open: false,
             has_more: false,
             seen: Default::default(),
@@ -144,11 +147,14 @@ impl Cursor {
     }
 
     /// Whether both cursors only wait for changes at the same replica, so that no key can go back there.
+    ///
+    /// A node may apply a split before its directory has it. Cursors that joined then would be divided by their next poll,
+    /// and would join again without ever waiting.
     pub(super) fn can_join(&self, other: &Self) -> bool {
         let waits = |cursor: &Self| {
             cursor.part.is_none() && cursor.is_open && cursor.is_caught_up && !cursor.has_more
         };
-        waits(self) && waits(other) && self.node == other.node
+        waits(self) && waits(other) && self.node == other.node && self.served_by == other.served_by
     }
 
     /// Takes over the keys of an adjacent cursor.
@@ -198,11 +204,13 @@ impl Cursor {
     fn poll(&self, watch: &Watch) -> Poll {
         let pieces = watch.position.within(&self.span);
         let has = |wanted| pieces.iter().any(|(_, since)| *since == wanted);
+        let is_unserved =
+            pieces.iter().any(|(_, since)| matches!(since, Since::Now | Since::Past(_)));
         let close = match watch.level {
             _ if self.is_open || self.is_caught_up => Close::No,
             _ if watch.has_barrier => Close::Now,
             Level::Strict if has(Since::Start) => Close::Now,
-            Level::Strict | Level::Sequential if has(Since::Now) => Close::IfAwake,
+            Level::Strict | Level::Sequential if is_unserved => Close::IfAwake,
             _ => Close::No,
         };
         let needs_session = match watch.level {
@@ -221,6 +229,8 @@ impl Cursor {
             close,
             passes_stuck: watch.passes_stuck && close == Close::Now,
             reports_gaps: watch.level == Level::Causal && !self.is_held(),
+            every_change: watch.every_change,
+            deleted_after: watch.deleted_after.filter(|_| has(Since::Start)),
             token: (needs_session && !self.is_open).then(|| watch.session.encode()),
             is_session_implicit: false,
             clock: watch.session.clock(),
@@ -236,6 +246,7 @@ impl Cursor {
     /// Records a result, whose marks are in `position` already.
     pub(super) fn succeeded(&mut self, polled: Polled, position: &Position) {
         (self.seen, self.has_more) = (polled.seen, polled.has_more);
+        self.served_by = Some(polled.span);
         self.part = self.part.filter(|_| polled.marks.is_empty());
         if !self.is_caught_up && (!polled.is_stalled || self.has_tried_all) {
             // Under constant load, there may always be more.

@@ -78,6 +78,22 @@ impl HeldKeys {
         choices.into_iter().find(fits).map(|(bounds, _)| bounds).unwrap_or_default()
     }
 
+    /// Lets a cursor rejoin its neighbours in the same range, which they are after a merge. Two cursors would report the events
+    /// of a range out of order.
+    pub(super) fn note_inner_bounds(
+        &mut self,
+        cursor: &KeySpan,
+        range: &KeySpan,
+        watched: &KeySpan,
+    ) {
+        let is_inner = |bound: &&[u8]| {
+            [range, watched].iter().all(|span| span.contains(bound) && span.start() != *bound)
+        };
+        self.bounds.extend(
+            cursor.end().into_iter().chain([cursor.start()]).filter(is_inner).map(<[u8]>::to_vec),
+        );
+    }
+
     /// Extends an idle cursor by the neighbours from which it was divided, if they are ready, and cancels their polls.
     /// That loses nothing, because only the result of a poll changes the position.
     pub(super) fn rejoin(&mut self, cursor: &mut Cursor, position: &Position) {

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::TransportError;
 use latitude_consistency::Token;
-use latitude_range::{Budget, Change, PostcardError, Since};
+use latitude_range::{Budget, Change, ChangeDetail, PostcardError, Since};
 use latitude_rpc::pb::v1;
 use latitude_rpc::{MESSAGE_LEN_MAX, ToWire};
 use latitude_types::{
@@ -73,6 +73,12 @@ pub(crate) struct Poll {
     /// `passes_stuck`.
     #[serde(skip)]
     pub(crate) reports_gaps: bool,
+    /// Whether it reads the [kept changes](super::kept). In a message it follows `reports_gaps`.
+    #[serde(skip)]
+    pub(crate) every_change: bool,
+    /// The initial content includes the keys that were deleted after this time. In a message it follows `every_change`.
+    #[serde(skip)]
+    pub(crate) deleted_after: Option<Timestamp>,
     /// A session that the replica must cover first, as for a read at the level.
     pub(crate) token: Option<Vec<u8>>,
     /// See [`Request::session_is_implicit`](crate::kv::request::Request::session_is_implicit).
@@ -144,6 +150,9 @@ pub(crate) struct Polled {
     /// follow `passed`.
     #[serde(skip)]
     pub(crate) held: Vec<Key>,
+    /// The details of the first changes, which are kept ones. In a message they follow `held`.
+    #[serde(skip)]
+    pub(crate) details: Vec<ChangeDetail>,
 }
 
 impl Poll {
@@ -191,10 +200,11 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
         return serve(kv, poll).await;
     }
     let unreachable = |why: String| Error::new(Reason::Unreachable, why);
-    let message = match (poll.passes_stuck, poll.reports_gaps) {
-        (false, false) => encode(&Message::Poll(poll)),
-        flags => encode(&(Message::Poll(poll), flags)),
-    };
+    let message =
+        match (poll.passes_stuck, poll.reports_gaps, poll.every_change, poll.deleted_after) {
+            (false, false, false, None) => encode(&Message::Poll(poll)),
+            flags => encode(&(Message::Poll(poll), flags)),
+        };
     let reply = tokio::select! {
         biased;
         reply = kv.cluster.peers.changes(node, message) => reply,
@@ -207,8 +217,9 @@ pub(crate) async fn send(kv: &Kv, node: NodeId, poll: Poll) -> Result<Polled, Er
     let (folds, rest) = take_if_present(rest).map_err(malformed)?;
     let (earlier, rest) = take_if_present::<BTreeMap<usize, Timestamp>>(rest).map_err(malformed)?;
     let (passed, rest) = take_if_present(rest).map_err(malformed)?;
-    let (held, _) = take_if_present(rest).map_err(malformed)?;
-    let mut polled = Polled { folds, passed, held, ..polled? };
+    let (held, rest) = take_if_present(rest).map_err(malformed)?;
+    let (details, _) = take_if_present(rest).map_err(malformed)?;
+    let mut polled = Polled { folds, passed, held, details, ..polled? };
     for (index, change) in polled.changes.iter_mut().enumerate() {
         let changed = earlier.get(&index).copied().unwrap_or(change.commit_ts.time);
         Arc::make_mut(change).changed = changed;
@@ -233,7 +244,15 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardEr
     let poll = match message {
         Message::Poll(poll) => {
             let (passes_stuck, rest) = take_if_present(rest)?;
-            Poll { passes_stuck, reports_gaps: take_if_present(rest)?.0, ..poll }
+            let (reports_gaps, rest) = take_if_present(rest)?;
+            let (every_change, rest) = take_if_present(rest)?;
+            Poll {
+                passes_stuck,
+                reports_gaps,
+                every_change,
+                deleted_after: take_if_present(rest)?.0,
+                ..poll
+            }
         }
         Message::Keep(ranges) => {
             kv.replicas.on_watched(&ranges);
@@ -248,8 +267,10 @@ pub(crate) async fn on_message(kv: &Kv, body: &[u8]) -> Result<Bytes, PostcardEr
     let polled = serve(kv, poll).await;
     let folds = polled.as_ref().ok().and_then(|polled| polled.folds.as_ref());
     let reply = match polled.as_ref().map(|polled| (polled.earlier_changes(), polled)) {
-        Ok((earlier, Polled { passed, held, .. })) if !passed.is_empty() || !held.is_empty() => {
-            encode(&(&polled, folds, earlier, passed, held))
+        Ok((earlier, Polled { passed, held, details, .. }))
+            if !passed.is_empty() || !held.is_empty() || !details.is_empty() =>
+        {
+            encode(&(&polled, folds, earlier, passed, held, details))
         }
         Ok((earlier, _)) if !earlier.is_empty() => encode(&(&polled, folds, earlier)),
         _ => encode(&(&polled, folds)),
@@ -272,25 +293,40 @@ pub(super) fn too_large(key: &Key) -> Error {
     Error::new(Reason::ValueTooLarge, message)
 }
 
-/// Serves a poll from this node's replica of its first key.
+/// Serves a poll from this node's replica of its first key, or from the range into which that merges.
 async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
-    let handle = replica(kv, &poll).await?;
+    let mut is_advanced = false;
+    loop {
+        let handle = replica(kv, &poll).await?;
+        match serve_at(kv, &handle, &mut poll, &mut is_advanced).await {
+            Ok(polled) => return Ok(polled),
+            Err(_) if handle.was_replaced(&kv.replicas).await => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// `is_advanced`: whether a wait has advanced the marks, although no key has changed.
+async fn serve_at(
+    kv: &Kv,
+    handle: &Replica,
+    poll: &mut Poll,
+    is_advanced: &mut bool,
+) -> Result<Polled, Error> {
     let feed = handle.group.feed();
     if poll.purpose != Purpose::Read {
         feed.follow(poll.purpose != Purpose::Moment);
     }
     if poll.close != Close::No || poll.token.is_some() {
-        Box::pin(prepare(kv, &handle, &poll)).await?;
+        Box::pin(prepare(kv, handle, poll)).await?;
     }
     if !poll.level.writes_through_log() && handle.has_streams() {
         kv.delta_signals.follow(handle.id());
     }
     let (started, mut checks, mut lag) = (Instant::now(), 0, None);
-    // Whether a wait has advanced the marks, although no key has changed.
-    let mut is_advanced = false;
     loop {
         let signals = feed.signals();
-        let waiter = match step(kv, &handle, &poll).await? {
+        let waiter = match step(kv, handle, poll).await? {
             Step::Behind(applied) if checks == 0 => feed.wait(None, applied, signals),
             Step::Behind(_) => {
                 let message = "the replica is behind the position of the watch";
@@ -304,7 +340,7 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
                     && (checks > 0 || poll.purpose == Purpose::Watch)
                 {
                     polled.is_stalled = !handle.has_live_leader(&kv.cluster)
-                        || quorum::missing(&kv.cluster, &handle).is_some()
+                        || quorum::missing(&kv.cluster, handle).is_some()
                         || checks == CHECKS_MAX
                             && lag
                                 .take()
@@ -315,12 +351,11 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
                     && is_idle
                     && !polled.is_stalled;
                 // After a split, the watch must divide its keys first.
-                let span =
-                    span_of(&poll).filter(|span| span.without(&polled.span).next().is_none());
+                let span = span_of(poll).filter(|span| span.without(&polled.span).next().is_none());
                 let Some(span) = span.filter(|_| waits) else {
                     // At the other levels, a step returns all marks that its `seen` is valid for.
-                    if is_advanced && poll.level.writes_through_log() {
-                        keep_marks(&mut polled, &poll);
+                    if *is_advanced && poll.level.writes_through_log() {
+                        keep_marks(&mut polled, poll);
                     }
                     return Ok(*polled);
                 };
@@ -330,14 +365,14 @@ async fn serve(kv: &Kv, mut poll: Poll) -> Result<Polled, Error> {
         };
         if timeout_at(started + CHECK_EVERY * (checks + 1), waiter.woken()).await.is_err() {
             checks += 1;
-            check_membership(kv, &poll)?;
+            check_membership(kv, poll)?;
             if checks == CHECKS_MAX / 2 && poll.level.writes_through_log() {
-                lag = applied_on_leader(kv, &handle);
+                lag = applied_on_leader(kv, handle);
             }
         }
         if let Some(unchanged_to) = waiter.unchanged_to().map(Since::After) {
             for (_, since) in &mut poll.pieces {
-                is_advanced |= std::mem::replace(since, unchanged_to) != unchanged_to;
+                *is_advanced |= std::mem::replace(since, unchanged_to) != unchanged_to;
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::kv::read::view::{Target, Unchecked, Unit, View};
 use crate::kv::serve::internal;
 use crate::replica::handle::Replica;
 
-/// How long one poll waits for causes. A replica stops recording changes after 10 s without a new poll.
+/// How long one poll waits for causes. A range counts as watched for only 10 s after the start of a poll.
 const CAUSES_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The reason why a poll gets no rows.

@@ -121,7 +121,8 @@ impl Watch {
     /// Gives up the watch's own polls, if another watch has the same keys.
     fn join(&mut self) -> Option<Reader> {
         // The session, the barrier and the initial content affect only the polls before the watch has caught up.
-        if !self.level.writes_through_log() || !self.sent.is_caught_up || !self.stalled.is_empty() {
+        let reads_buffers = self.level.writes_through_log() && !self.every_change;
+        if !reads_buffers || !self.sent.is_caught_up || !self.stalled.is_empty() {
             return None;
         }
         assert!(self.next.events.is_empty(), "a frame is taken as soon as it has an event");

@@ -10,7 +10,7 @@ use latitude_types::{Error, KeySpan, Reason, Timestamp};
 use super::poll::{Close, Poll, Polled, Purpose};
 use super::rows::{self, NoRows};
 use super::unfolded::Folds;
-use super::{local, passed};
+use super::{kept, local, passed};
 use crate::kv::Kv;
 use crate::kv::read::locks::SnapshotLocks;
 use crate::kv::serve::internal;
@@ -34,6 +34,8 @@ pub(super) struct Plan {
     pub(super) read: Buffered,
     /// The keys that need a scan.
     pub(super) unbuffered: Vec<(KeySpan, Since)>,
+    /// The keys that follow the kept changes, with their marks.
+    kept: Vec<(KeySpan, Timestamp)>,
 }
 
 impl Plan {
@@ -42,24 +44,29 @@ impl Plan {
         let FeedView { meta, buffer, has_gap } = feed;
         let span =
             if InjectedBug::MarkPastSplit.is_on() { &handle.record.span } else { &meta.span };
-        let (mut buffered, mut unbuffered) = (Vec::new(), Vec::new());
+        let (mut buffered, mut unbuffered, mut kept) = (Vec::new(), Vec::new(), Vec::new());
         for (keys, since) in &poll.pieces {
             let Some(keys) = keys.intersection(span) else { continue };
-            match *since {
+            let since = match *since {
+                Since::Past(time) => Since::After(time.min(buffer.to())),
+                since => since,
+            };
+            match since {
                 // A watch that began here would need a scan at once.
                 Since::Now if has_gap => return Err(buffer.to()),
                 Since::Now => buffered.push((keys, buffer.to())),
                 Since::After(mark) if mark > buffer.to() && !InjectedBug::MarkIgnored.is_on() => {
                     return Err(buffer.to());
                 }
-                Since::After(mark) if mark >= buffer.from() => {
+                Since::After(mark) if poll.every_change => kept.push((keys, mark)),
+                Since::After(mark) if mark >= buffer.start_of(&keys) => {
                     buffered.push((keys, mark.min(buffer.to())));
                 }
                 since => unbuffered.push((keys, since)),
             }
         }
         let read = buffer.read(&buffered, poll.budget);
-        Ok(Self { meta: Arc::clone(meta), span: span.clone(), buffered, read, unbuffered })
+        Ok(Self { meta: Arc::clone(meta), span: span.clone(), buffered, read, unbuffered, kept })
     }
 }
 
@@ -80,6 +87,10 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
     };
     if poll.pieces.first().is_none_or(|(first, _)| !plan.span.contains(first.start())) {
         return Err(moved());
+    }
+    if poll.every_change && !plan.meta.rules.keeps_changes {
+        // A mark from before the range's switch would get a reset, as after a recovery.
+        return Err(Error::new(Reason::ReplicaBehind, "the replica does not keep its changes yet"));
     }
     let applied = plan.meta.last_commit_ts.time;
     let closed = closed.map_or(applied, |closed| closed.time.max(applied));
@@ -112,6 +123,7 @@ pub(super) async fn step(kv: &Kv, handle: &Replica, poll: &Poll) -> Result<Step,
         passed,
         folds: deltas.is_some().then(|| Folds::new(&plan.meta.origins)),
         held: Vec::new(),
+        details: Vec::new(),
     };
     match add_changes(kv, handle, poll, plan, deltas, &mut polled).await {
         Ok(()) => {}
@@ -135,20 +147,34 @@ async fn add_changes(
         None => polled.changes = std::mem::take(&mut plan.read.changes),
     }
     let is_new = !poll.level.writes_through_log()
-        || poll.pieces.iter().any(|(_, since)| *since == Since::Now);
+        || poll.pieces.iter().any(|(_, since)| matches!(since, Since::Now | Since::Past(_)));
     for (keys, mark) in plan.buffered {
         if is_new || mark < plan.read.up_to || InjectedBug::MarkIgnored.is_on() {
             polled.marks.push((keys, mark.max(plan.read.up_to)));
         }
     }
     polled.has_more |= plan.read.up_to < polled.applied;
+    let (mut bytes, mut gaps) = (polled.changes.iter().map(|it| it.size()).sum(), Vec::new());
+    if !plan.kept.is_empty() {
+        polled.marks.extend(plan.kept.iter().filter(|_| is_new).cloned());
+        (bytes, gaps) = Box::pin(kept::add_page(kv, handle, poll, plan.kept, polled)).await?;
+        plan.unbuffered.extend(gaps.iter().map(|keys| (keys.clone(), Since::Start)));
+    }
     match poll.budget {
         _ if plan.unbuffered.is_empty() => {}
         // One large entry and one large row together would not fit in a message.
-        Budget::About(most)
-            if polled.changes.iter().map(|it| it.size()).sum::<usize>() < most + (1 << 20) =>
-        {
+        Budget::About(most) if bytes < most + (1 << 20) => {
+            let first = polled.marks.len();
             scan(kv, handle, poll, plan.unbuffered, most, polled).await?;
+            // An earlier watch may have reported these keys, so their changes since then would be a silent gap.
+            if poll.every_change
+                && poll.deleted_after.is_some_and(|began| polled.last_change.time > began)
+            {
+                (polled.resets, gaps) = (Vec::new(), vec![KeySpan::all()]);
+            }
+            for (scanned, _) in &polled.marks[first..] {
+                polled.resets.extend(gaps.iter().filter_map(|gap| gap.intersection(scanned)));
+            }
         }
         Budget::About(_) | Budget::AtMost(_) => polled.has_more = true,
     }
@@ -169,7 +195,7 @@ async fn scan(
     // The oldest marks come first. Otherwise a client that is too slow for the buffer would repeat its first page.
     pieces.sort_by_key(|(_, since)| *since);
     let spans: Vec<_> = pieces.iter().map(|(span, _)| span.clone()).collect();
-    let (span, replica) = (polled.span.clone(), handle.clone());
+    let (span, replica, deleted_after) = (polled.span.clone(), handle.clone(), poll.deleted_after);
     let read = move |reader: &Reader<'_>| {
         let locks = SnapshotLocks::of(&replica, reader.meta());
         if reader.meta().span != span && !InjectedBug::MarkPastSplit.is_on() {
@@ -177,9 +203,12 @@ async fn scan(
         }
         let mut page = ChangePage::default();
         for (keys, since) in &pieces {
-            if !page.is_full(bytes_max) {
-                reader.changed_since(keys, *since, &mut page, bytes_max).map_err(internal)?;
-            }
+            let added = match deleted_after.filter(|_| *since == Since::Start) {
+                _ if page.is_full(bytes_max) => break,
+                Some(mark) => reader.existing_or_deleted_since(keys, mark, &mut page, bytes_max),
+                None => reader.changed_since(keys, *since, &mut page, bytes_max),
+            };
+            added.map_err(internal)?;
         }
         Ok((page, reader.meta().last_commit_ts.time, reader.unfolded(), locks))
     };

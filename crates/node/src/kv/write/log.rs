@@ -87,7 +87,8 @@ impl Serving<'_> {
             };
             match written.reply.result {
                 Err(Refusal::FenceInUse) => {}
-                Err(Refusal::Locked(_)) => meets_locks = true,
+                // A full entry may also have stopped the folds that the write needs.
+                Err(Refusal::Locked(_) | Refusal::EntryFull) => meets_locks = true,
                 _ => break written,
             }
         };
@@ -165,7 +166,7 @@ impl Serving<'_> {
         let lock_time = self.lock_time(op)?;
         let done = reply.result.map_err(Refusal::into_error)?;
         self.check_added_condition(&done)?;
-        self.check_overflow(&done)?;
+        self.check_adds(&done)?;
         let result = result_of(op, &done, lock_time);
         // The original dependencies of a duplicate are not stored. The current row includes them, unless it
         // was overwritten.

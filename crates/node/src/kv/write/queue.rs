@@ -153,7 +153,7 @@ impl Serving<'_> {
                 Err(Refusal::Locked(_)) => {
                     accesses.keys.iter_mut().for_each(|(_, is_exclusive)| *is_exclusive = true)
                 }
-                Err(Refusal::NotFolded | Refusal::FenceInUse) => {}
+                Err(Refusal::NotFolded | Refusal::FenceInUse | Refusal::EntryFull) => {}
                 _ => return Ok(written),
             }
         }

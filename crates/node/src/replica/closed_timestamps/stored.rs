@@ -3,6 +3,7 @@
 //! A row is the leader's whole promise, so it is safe for any later replica of the range: it counts only once its log
 //! position is applied. Only a recovery can break that promise, and a row of an earlier incarnation is ignored.
 
+use latitude_range::RangeMeta;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::replica::Replicas;
 use crate::replica::floors::StoredFloors;
+use crate::replica::handle::Replica;
 
 const STORE_EVERY: Duration = Duration::from_secs(1);
 
@@ -52,6 +54,20 @@ impl StoredClosed {
             <[[u8; 8]; 4]>::try_from(fields).ok()?.map(u64::from_be_bytes);
         let stored = Self { at: AppliedPosition { term, index }, time: Timestamp(time) };
         (written_in == u64::from(incarnation)).then_some(stored)
+    }
+}
+
+/// Gives a merged range the lesser closed timestamp of its halves, so that it meets the floors that this node has met.
+pub(crate) fn stage_inherited(
+    replicas: &Replicas,
+    halves: &[Replica; 2],
+    merged: &RangeMeta,
+    batch: &mut Batch,
+) {
+    let time = halves[0].complete_up_to().min(halves[1].complete_up_to()).time;
+    if let Some(cluster) = replicas.cluster.id().filter(|_| time > merged.last_commit_ts.time) {
+        let row = StoredClosed { at: AppliedPosition { term: 0, index: 0 }, time };
+        batch.put(Column::Node, key::node::closed(merged.id), row.encode(cluster.incarnation));
     }
 }
 

@@ -67,6 +67,10 @@ impl Stamper {
         let Self { group, clock, gate, stamped_under, early_expiry, deferred, .. } = self;
         let leadership = group.leadership();
         let token = leadership.token.ok_or_else(|| not_leader(group.range(), leadership.leader))?;
+        if group.freeze().is_some() && !matches!(batch.body, Body::Merge(_) | Body::Cancel(_)) {
+            // Apply would ignore the entry.
+            return Err(latitude_range::Refusal::Frozen.into_error());
+        }
         if *stamped_under != Some(token) {
             // Raft rejects a new leader's entries until a quorum has replied to it. Wait for that round
             // instead of failing the client's request.

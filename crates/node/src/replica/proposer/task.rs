@@ -233,7 +233,7 @@ impl Task {
                 self.host.metrics.observe_entry(write.operations.len());
                 self.prompt_commits.admits(group.range(), write.operations.len(), Instant::now())
             }
-            Body::Sweep(_) => false,
+            Body::Sweep(_) | Body::Purge(_) => false,
             // Until followers apply it, the child of a split has no quorum.
             _ => true,
         };

@@ -73,10 +73,12 @@ fn the_layouts_of_outcomes_never_change() {
         TooManyRows,
         TooManyBytes(7),
         Overflow(7),
+        TooManyChanges,
+        NotInteger(7),
     ];
     assert_layout(
         &postcard::to_vec(&others).unwrap(),
-        "0107 0207 03 04 05 06 07 08 09 0a 0b 0c07 0d07",
+        "0107 0207 03 04 05 06 07 08 09 0a 0b 0c07 0d07 0e 0f07",
     );
 }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_range::{
-    Delta, LOSING_FOLDS_RULES, LockOp, Op, Precondition, TransactionWrite, ValueRow, ValueType,
-    WriteResult,
+    Delta, LOSING_FOLDS_RULES, LockOp, NewValue, Op, Precondition, TransactionWrite, ValueRow,
+    ValueType, WriteResult,
 };
 use latitude_types::{CommitTimestamp, OperationId, Timestamp, WriteTime};
 
@@ -110,6 +110,16 @@ impl Expiring {
 
     /// Applies a log write that takes effect.
     pub(super) fn write(&mut self, write: &LogWrite<'_>) {
+        if let Op::Update(update) = write.op {
+            let kept = (update.keeps_expiry && self.exists()).then_some(self.expires);
+            let value = match &update.value {
+                NewValue::Given(value) | NewValue::GivenIf(_, value) => value.clone(),
+                NewValue::Sum { amount, .. } => (self.model.integer() + amount).to_string().into(),
+            };
+            self.write(&LogWrite { op: &Op::Put { value }, ..*write });
+            self.expires = kept.unwrap_or(self.expires);
+            return;
+        }
         match &mut self.lives {
             Some(lives) => {
                 let LogWrite { op, at, ttl_ms, .. } = *write;

@@ -74,7 +74,10 @@ impl Values {
         }
         let failed = match vote {
             Vote::Decided(Outcome::Aborted(
-                Abort::Bound(index) | Abort::Full(index) | Abort::Overflow(index),
+                Abort::Bound(index)
+                | Abort::Full(index)
+                | Abort::Overflow(index)
+                | Abort::NotInteger(index),
             )) => {
                 Some(write_indexes.iter().position(|own| *own == index).unwrap_or(index as usize))
             }

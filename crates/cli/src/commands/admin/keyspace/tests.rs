@@ -1,16 +1,20 @@
 use clap::Parser;
 
 use super::*;
-use crate::commands::admin::{AdminArgs, AdminCommand};
+use crate::commands::admin::AdminCommand;
 use crate::commands::{ClusterCommand, Command};
 use crate::grammar::Cli;
 
-fn request(line: &str) -> Result<CreateKeyspaceRequest, Failure> {
+fn admin_command(line: &str) -> AdminCommand {
     match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
-        Command::Cluster(ClusterCommand::Admin(AdminArgs {
-            command: AdminCommand::Keyspace(KeyspaceCommand::Create(args)),
-            ..
-        })) => create_request(args),
+        Command::Cluster(ClusterCommand::Admin(args)) => args.command,
+        other => panic!("{other:?} is no admin command"),
+    }
+}
+
+fn request(line: &str) -> Result<CreateKeyspaceRequest, Failure> {
+    match admin_command(line) {
+        AdminCommand::Keyspace(KeyspaceCommand::Create(args)) => create_request(args),
         other => panic!("{other:?} creates no keyspace"),
     }
 }
@@ -43,11 +47,8 @@ fn create_flags_reach_the_request() {
 
 #[test]
 fn set_changes_only_the_given_settings() {
-    let alter = |line: &str| match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
-        Command::Cluster(ClusterCommand::Admin(AdminArgs {
-            command: AdminCommand::Keyspace(KeyspaceCommand::Set(args)),
-            ..
-        })) => alter_request(args),
+    let alter = |line: &str| match admin_command(line) {
+        AdminCommand::Keyspace(KeyspaceCommand::Set(args)) => alter_request(args),
         other => panic!("{other:?} changes no keyspace"),
     };
     let request = alter("latitude admin keyspace set users --value-limit 2MiB").unwrap();

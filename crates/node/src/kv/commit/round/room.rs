@@ -110,7 +110,9 @@ impl Round<'_> {
                         running.push(ask(&whole, half));
                     }
                 }
-                Served::Voted(_) => unreachable!("a measurement proposes nothing"),
+                Served::Voted(_) | Served::Merged(_) => {
+                    unreachable!("a measurement proposes nothing")
+                }
             }
         }
         Ok(growths)

@@ -238,7 +238,7 @@ fn first_range<'a>(
 }
 
 fn lost() -> Error {
-    let message = "no reachable node has kept the moment of this read, because nodes have restarted, deleted \
+    let message = "no reachable node has kept the moment of this read, because nodes have restarted, purged, deleted \
                    replicas or filled their disks, or the read has paused for a minute: begin it again";
     Error::new(Reason::PinLost, message)
 }
