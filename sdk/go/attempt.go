@@ -43,6 +43,8 @@ func (c *call) attempt(ctx context.Context, l *link) (*pb.Reply, *link, *pb.Erro
 	if reply != nil {
 		if reply.GetError() == nil {
 			c.nodes.window.observe(sent, time.Now())
+			// The client may have moved to another node meanwhile.
+			c.isAway = l.isDetour.Load()
 		}
 		return reply, l, reply.GetError()
 	}
@@ -119,7 +121,7 @@ func (c *call) await(ctx context.Context, l *link, a *attempt, sent time.Time) (
 
 // hasAlternative starts the search for a detour if necessary, and does not wait for it.
 func (c *call) hasAlternative(l *link) bool {
-	if l.isDetour {
+	if l.isDetour.Load() {
 		return true
 	}
 	other, _, _ := c.nodes.tryDetour()

@@ -201,7 +201,7 @@ func (c *call) prepareRetry(ctx context.Context, l *link, failure *pb.Error) boo
 // judgeNode moves the call if another node may serve it sooner, and the whole client if the node is
 // faulty. It returns false if the budget allows no retry in time.
 func (c *call) judgeNode(ctx context.Context, l *link, failure *pb.Error) bool {
-	if isOfTheReplica(failure) || l.isDetour && (isOfTheNode(failure) || !l.isOpen()) {
+	if isOfTheReplica(failure) || l.isDetour.Load() && (isOfTheNode(failure) || !l.isOpen()) {
 		c.divert(l, failure)
 	} else if isOfTheNode(failure) {
 		c.nodes.avoid(l)

@@ -19,9 +19,12 @@ const (
 	choiceTimeout = 500 * time.Millisecond
 	// How long greetings continue after the choice, if the region of an address is unknown.
 	learnTimeout = 2 * time.Second
+	// The most further connections of one search to silent addresses. Behind a balancer, each may
+	// reach another node.
+	redialsMax = 9
 )
 
-// A candidate is a usable node with its greeting, or else a failure.
+// A candidate is a usable node with its greeting, or else a failure. An unusable node has no conn.
 type candidate struct {
 	conn    *connection
 	hello   *pb.HelloReply
@@ -53,8 +56,11 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 	// The first search knows no distance, so it may use the whole timeout.
 	ctx, cancel := context.WithTimeout(n.ctx, cmp.Or(limit, max(helloTimeout, n.timeout)))
 	greetings := make(chan greeting)
+	// Each message makes one silent address open a further connection.
+	redial := make(chan struct{}, redialsMax)
+	pauses := time.Tick(min(max(n.timeout/(redialsMax+1), 250*time.Millisecond), time.Second))
 	for _, address := range seeds {
-		go func() { greetings <- greeting{address, n.greet(ctx, address, known)} }()
+		go func() { greetings <- greeting{address, n.greetRepeatedly(ctx, address, known, redial)} }()
 	}
 	penalty := func(address string) (sum int) {
 		if wasTried(address) {
@@ -71,13 +77,19 @@ func (n *nodes) choose(seeds []string, wasTried func(string) bool, known *pb.Hel
 	var best, refused candidate
 	var messages []string
 	var choiceEnds <-chan time.Time
-	foreign, unanswered := 0, slices.Clone(seeds)
+	foreign, redials, unanswered := 0, 0, slices.Clone(seeds)
 	mayWin := func(address string) bool { return best.conn == nil || penalty(address) < penalty(best.conn.address) }
 choice:
 	for slices.ContainsFunc(unanswered, mayWin) {
 		var next greeting
 		select {
 		case next = <-greetings:
+		case <-pauses:
+			// One at a time, because the cause of the silence may be overload.
+			if redials++; redials <= redialsMax {
+				redial <- struct{}{}
+			}
+			continue
 		case <-choiceEnds:
 			break choice
 		}
@@ -98,7 +110,7 @@ choice:
 		case except != nil && c.hello.Node == except.node:
 			c.discard()
 		case best.conn == nil:
-			best, choiceEnds = c, time.After(choiceTimeout)
+			best, choiceEnds, pauses = c, time.After(choiceTimeout), nil
 		case mayWin(next.address):
 			best.discard()
 			best = c
@@ -139,6 +151,35 @@ func (n *nodes) finishGreetings(unanswered []string, greetings <-chan greeting, 
 	}
 }
 
+// greetRepeatedly opens further connections on request, while an address is silent. The first one
+// stays open, because the address may only be distant.
+func (n *nodes) greetRepeatedly(ctx context.Context, address string, known *pb.HelloReply, redial <-chan struct{}) candidate {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results, ended := make(chan candidate), make(chan struct{})
+	defer close(ended)
+	greet := func(isFirst bool) {
+		c := n.greet(ctx, address, known)
+		// An overloaded node may refuse a later connection, and still answer the first.
+		if isFirst || c.hello != nil || c.failure.Reason == "UNAUTHENTICATED" {
+			select {
+			case results <- c:
+			case <-ended:
+				c.discard()
+			}
+		}
+	}
+	go greet(true)
+	for {
+		select {
+		case c := <-results:
+			return c
+		case <-redial:
+			go greet(false)
+		}
+	}
+}
+
 func (n *nodes) greet(ctx context.Context, address string, known *pb.HelloReply) candidate {
 	t, began := n.target, time.Now()
 	conn, failure := dial(t, address)
@@ -169,5 +210,5 @@ func (n *nodes) greet(ctx context.Context, address string, known *pb.HelloReply)
 		return candidate{conn: conn, hello: hello, elapsed: time.Since(began)}
 	}
 	go conn.Close()
-	return candidate{failure: failure, isForeign: isForeign}
+	return candidate{hello: hello, failure: failure, isForeign: isForeign}
 }

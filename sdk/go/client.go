@@ -27,8 +27,6 @@ type Client struct {
 	pin      int64
 	// No caller sees the errors of its requests, so they continue in a new session.
 	isBackground bool
-	// For the access log: the length of the prefix that the handle is deleting, or 0.
-	deletedPrefixLen uint32
 	// The conditions of its writes check the reads of the same call.
 	checksReads bool
 	// The id of a call that runs again after a conflict, or 0.
@@ -112,7 +110,7 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 	command.Keyspace, command.Region = c.keyspace, c.nodes.target.region
 	command.Level, command.Accept, command.TtlMs = o.level, o.fallbacks(), o.ttl
 	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
-	command.Traceparent, command.DeletedPrefixLen = o.traceparent, c.deletedPrefixLen
+	command.Traceparent = o.traceparent
 	o.warnOfUnused(command)
 	if isConditional(command) {
 		// Conditions need the log, so they ignore a weaker default of the handle.

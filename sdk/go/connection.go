@@ -3,6 +3,7 @@ package latitude
 import (
 	"context"
 	"io"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -24,6 +25,8 @@ type connection struct {
 	*grpc.ClientConn
 	address string
 	headers metadata.MD
+	// The number of unary calls in flight.
+	unaryCalls atomic.Int64
 }
 
 // dial does not wait: the first call connects.
@@ -47,7 +50,14 @@ func dial(t *target, address string) (*connection, *pb.Error) {
 	if t.authorization != "" {
 		headers.Set("authorization", t.authorization)
 	}
-	return &connection{conn, address, headers}, nil
+	return &connection{ClientConn: conn, address: address, headers: headers}, nil
+}
+
+// Invoke makes a unary call. The generated clients use it.
+func (c *connection) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
+	c.unaryCalls.Add(1)
+	defer c.unaryCalls.Add(-1)
+	return c.ClientConn.Invoke(ctx, method, request, reply, opts...)
 }
 
 // login replaces the gRPC headers of ctx with the client's own.

@@ -103,9 +103,5 @@ func (n *nodes) retireDetour(l *link) {
 	}
 	n.detour.link = nil
 	n.detour.triedUntil[l.conn.address] = time.Now().Add(returnInterval)
-	go func() {
-		for sleep(n.ctx, searchInterval) && !l.isIdle() {
-		}
-		l.leave()
-	}()
+	go l.leaveWhenIdle(n.ctx)
 }

@@ -15,7 +15,7 @@ func (s *scene) addDetour() *scene {
 	n := s.db.nodes
 	conn, _ := dial(n.target, n.target.seeds[1])
 	n.detour.link = newLink(conn, &pb.HelloReply{Node: 2}, &n.mu, n.ids)
-	n.detour.link.isDetour = true
+	n.detour.link.isDetour.Store(true)
 	return &scene{T: s.T, db: s.db, link: n.detour.link}
 }
 

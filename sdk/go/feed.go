@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +34,8 @@ type feed struct {
 	request *pb.WatchRequest
 	timeout time.Duration
 	at      position
+	// No read depends on the events of a hint, so it joins no tokens.
+	isHint bool
 	// Until its first event, a new watch has only the session's token, which may be reset meanwhile.
 	followsSession   bool
 	earlierBlockages int64
@@ -48,8 +51,8 @@ type feed struct {
 }
 
 // startFeed starts a feed that runs until ctx ends.
-func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration) *feed {
-	f := &feed{client: c.inBackground(), request: request, timeout: timeout, at: from, frames: make(chan feedFrame)}
+func startFeed(ctx context.Context, c *Client, request *pb.WatchRequest, from position, timeout time.Duration, isHint bool) *feed {
+	f := &feed{client: c.inBackground(), request: request, timeout: timeout, at: from, isHint: isHint, frames: make(chan feedFrame)}
 	f.followsSession, f.earlierBlockages = len(from.marks) == 0, c.session.blockages.Load()
 	go func() {
 		defer close(f.frames)
@@ -134,7 +137,7 @@ func (f *feed) follow(ctx context.Context) *pb.Error {
 	leaves := isTemporary(failure) && failure.Reason != "RATE_LIMITED" && ctx.Err() == nil
 	nodes.pool.release(conn, leaves)
 	if leaves {
-		if f.failedAt = l; l.isDetour {
+		if f.failedAt = l; l.isDetour.Load() {
 			nodes.leaveDetour(l)
 		} else if isOfTheNode(failure) {
 			nodes.avoid(l)
@@ -162,7 +165,9 @@ func (f *feed) receive(ctx context.Context, conn *pooled, roundTrip time.Duratio
 	defer silence.Stop()
 
 	f.request.Token, f.request.Position = f.at.token, f.at.marks
-	f.request.Initial = f.request.Initial && len(f.at.marks) == 0
+	if len(f.at.marks) > 0 {
+		f.request.Initial, f.request.SinceMs = false, 0
+	}
 	f.request.ReportProgress = true
 	var large parts
 	stream, err := pb.NewLatitudeClient(conn).Watch(call, f.request)
@@ -180,6 +185,9 @@ func (f *feed) receive(ctx context.Context, conn *pooled, roundTrip time.Duratio
 			}
 		}
 		silence.Stop()
+		if f.request.EveryChange && slices.ContainsFunc(frame.Events, func(of *pb.Event) bool { return of.Detail == nil }) {
+			return refusal("NOT_ENABLED", conn.address+" is too old to report every change: upgrade it")
+		}
 		if failure := f.pass(ctx, frame); failure != nil {
 			return failure
 		}
@@ -211,7 +219,7 @@ func (f *feed) pass(ctx context.Context, frame *pb.WatchFrame) *pb.Error {
 		after.token = frame.Token
 	}
 	// A read after an event must not be older than that event.
-	if len(frame.Events) > 0 && len(after.token) > 0 {
+	if len(frame.Events) > 0 && len(after.token) > 0 && !f.isHint {
 		// The token includes the watch's first one, which may block every new session.
 		if f.blockages() > 1 {
 			return sessionReset()

@@ -51,6 +51,10 @@ func (e Entry) JSON(target any) error { return e.decode(e.Key, target) }
 // JSON decodes the register into target. Only [EventPut] changes target.
 func (e Event) JSON(target any) error { return e.decode(e.Key, target) }
 
+// OldJSON decodes the register in [Event.Old] into target. If the key did not exist, target stays
+// unchanged.
+func (e Event) OldJSON(target any) error { return e.Old.decode(e.Key, target) }
+
 func (s State) decode(key string, target any) error {
 	if !s.Found {
 		return nil

@@ -46,6 +46,8 @@ type KeyspaceSettings struct {
 	Place []Replicas
 	// ValueLimit is the maximum size of a value in bytes, up to 8 MiB. With 0, it is 1 MiB.
 	ValueLimit uint32
+	// KeepChanges is how long every change is kept, for watches with [EveryChange]. With 0, none is kept.
+	KeepChanges time.Duration
 }
 
 // Replicas is a number of replicas in a region.
@@ -204,6 +206,9 @@ func (s KeyspaceSettings) request(name string) (request *pb.CreateKeyspaceReques
 	if s.DefaultTTL != 0 {
 		request.DefaultTtlMs, err = toMillis(s.DefaultTTL), cmp.Or(err, positive("DefaultTTL", s.DefaultTTL))
 	}
+	if s.KeepChanges != 0 {
+		request.KeepChangesMs, err = toMillis(s.KeepChanges), cmp.Or(err, positive("KeepChanges", s.KeepChanges))
+	}
 	for _, voters := range s.Place {
 		request.Place = append(request.Place, &pb.RegionReplicas{Region: voters.Region, Replicas: voters.Count})
 	}
@@ -239,7 +244,7 @@ func keyspaceInfoOf(raw *pb.KeyspaceStatus) KeyspaceInfo {
 	settings := KeyspaceSettings{
 		Type: nameOf(valueTypes, raw.GetType()), Group: string(raw.GetGroupSeparator()), LogOnly: raw.GetLogOnly(),
 		DefaultLevel: nameOf(levels, raw.GetDefaultLevel()), DefaultTTL: fromMillis(raw.GetDefaultTtlMs()), Ranges: raw.GetRanges(),
-		ValueLimit: raw.GetValueLenMax(),
+		ValueLimit: raw.GetValueLenMax(), KeepChanges: fromMillis(raw.GetKeepChangesMs()),
 	}
 	for _, voters := range raw.GetPlace() {
 		settings.Place = append(settings.Place, Replicas{voters.Region, voters.Replicas})

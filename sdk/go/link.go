@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -50,8 +51,9 @@ type link struct {
 	region string
 	opened time.Time
 	node   uint32
-	// A detour uses no slots, because they merge the tokens of only one stream.
-	isDetour bool
+	// A detour takes no slots, because they merge the tokens of only one stream. A former home link
+	// is one too. It is set under the client's mutex.
+	isDetour atomic.Bool
 
 	// The client's mutex. It guards the fields below, and the sessions.
 	mu        *sync.Mutex
@@ -91,7 +93,7 @@ func (l *link) send(command *pb.Command, s *session, generation int64) (*attempt
 	if s.generation.Load() != generation {
 		return nil, sessionReset()
 	}
-	if l.isDetour {
+	if l.isDetour.Load() {
 		command.SessionSlot, command.SlotReset = 0, false
 		return a, l.begin(a, command)
 	}
@@ -205,7 +207,7 @@ func (l *link) isOpen() bool {
 func (l *link) isIdle() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.pending) == 0
+	return len(l.pending) == 0 && l.conn.unaryCalls.Load() == 0
 }
 
 // isAlive reports whether the link works, and the node has just sent a frame.
@@ -265,6 +267,13 @@ func (l *link) fail(failure *pb.Error) {
 
 func (l *link) leave() {
 	l.fail(unanswered("the client has left %s", l.conn.address))
+}
+
+// leaveWhenIdle lets the calls in flight finish, unless ctx ends.
+func (l *link) leaveWhenIdle(ctx context.Context) {
+	for sleep(ctx, searchInterval) && !l.isIdle() {
+	}
+	l.leave()
 }
 
 // run receives replies until the stream ends.

@@ -269,7 +269,11 @@ func TestLimitsAreChecked(t *testing.T) {
 	if _, err := (options{}).with([]Option{MaxInFlight(0)}, connectOptions); !errors.Is(err, Reason("ARGUMENT_INVALID")) {
 		t.Error(err)
 	}
-	if large := make(parts, replyBytesMax); large.add([]byte{0}, false, nil) == nil {
+	var large parts
+	if err := large.add(make([]byte, replyBytesMax), false, nil); err != nil {
+		t.Error(err)
+	}
+	if large.add([]byte{0}, false, nil) == nil {
 		t.Error("parts grow without a bound")
 	}
 }

@@ -10,6 +10,8 @@ import (
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
+const lockOptions = timeoutOption | lockValueOption | lockKeyspaceOption
+
 // Lock waits for a lock until ctx ends, also through an outage. Waiters are not served in order.
 // The guard renews the lock until it is released, whether or not ctx has ended. ttl must be at least 3 s.
 //
@@ -18,6 +20,7 @@ import (
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration, opts ...Option) (*Guard, error) {
 	c = c.pinned()
 	var last *Error
+	var waiter *lockWaiter
 	for pause := 20 * time.Millisecond; ctx.Err() == nil; pause = min(2*pause, pauseMax) {
 		guard, err := c.tryLockToEnd(ctx, name, ttl, opts)
 		isRetryable := errors.Is(err, ErrLockHeld) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome)
@@ -27,7 +30,17 @@ func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration, opts 
 		if ctx.Err() == nil {
 			errors.As(err, &last)
 		}
-		sleep(ctx, pause/2+rand.N(pause))
+		jittered := pause/2 + rand.N(pause)
+		if !errors.Is(err, ErrLockHeld) {
+			sleep(ctx, jittered)
+			continue
+		}
+		if waiter == nil {
+			o, _ := c.options(opts, lockOptions) // TryLock has checked them.
+			waiter = c.newLockWaiter(name, o)
+			defer waiter.close()
+		}
+		waiter.wait(ctx, jittered)
 	}
 	err := gaveUp(ctx, nil)
 	if last != nil {
@@ -64,7 +77,7 @@ func (c *Client) tryLockToEnd(ctx context.Context, name string, ttl time.Duratio
 
 // TryLock is like [Client.Lock], but fails with [ErrLockHeld] instead of waiting.
 func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration, opts ...Option) (*Guard, error) {
-	o, err := c.options(opts, timeoutOption|lockValueOption|lockKeyspaceOption)
+	o, err := c.options(opts, lockOptions)
 	if err != nil {
 		return nil, err
 	}

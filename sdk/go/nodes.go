@@ -11,13 +11,15 @@ import (
 	pb "latitude.invalid/sdk/latitudepb"
 )
 
-// How often a client that uses another region tries its own again.
+// How often a client tries its own region again, or a node that it prefers.
 const returnInterval = 30 * time.Second
 
 // nodes is the state that all handles of one client share. It keeps a link to its home node, and
-// replaces the link only when that node fails.
+// replaces the link when that node fails, or to spread the clients of a region.
 type nodes struct {
 	target *target
+	// The addresses in this client's own random order.
+	preferred []string
 	// The timeout of Connect.
 	timeout time.Duration
 	// How long a search waits for silent addresses, which may only be distant. 0 before the first one.
@@ -32,7 +34,9 @@ type nodes struct {
 	hasDiverted atomic.Bool
 	// Whether the last search has found only nodes of another cluster.
 	isForeign atomic.Bool
-	tracer    atomic.Pointer[tracing.Tracer]
+	// Whether the nodes did not reach each other at the last try to spread.
+	wasCut atomic.Bool
+	tracer atomic.Pointer[tracing.Tracer]
 	// The region that each address has last reported. With it, a search need not wait for distant nodes.
 	regions sync.Map
 
@@ -44,6 +48,8 @@ type nodes struct {
 	detour   detour
 	// Until when each address counts as full.
 	fullUntil map[string]time.Time
+	// The callers that wait for each lock.
+	lockQueues map[lockName][]*lockWaiter
 	// The greeting of the last node, which identifies the cluster.
 	hello *pb.HelloReply
 }
@@ -58,9 +64,10 @@ type search struct {
 func newNodes(t *target, inFlightMax int) *nodes {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &nodes{
-		target: t, ctx: ctx, cancel: cancel, window: window{commandsMax: inFlightMax},
+		target: t, preferred: shuffled(t.seeds), ctx: ctx, cancel: cancel, window: window{commandsMax: inFlightMax},
 		ids: newIDs(), fullUntil: map[string]time.Time{}, pool: pool{current: map[string]*pooled{}},
-		detour: detour{triedUntil: map[string]time.Time{}, scopes: map[logScope]time.Time{}},
+		detour:     detour{triedUntil: map[string]time.Time{}, scopes: map[logScope]time.Time{}},
+		lockQueues: map[lockName][]*lockWaiter{},
 	}
 }
 
@@ -72,8 +79,12 @@ func (n *nodes) connect(ctx context.Context, deadline time.Time) (*link, *pb.Err
 	n.mu.Lock()
 	l := n.link
 	isUsable := l != nil && l.failure == nil
-	if !isUsable || !n.target.isHome(l.region) && time.Since(n.searched) > returnInterval {
+	isDue := n.search == nil && time.Since(n.searched) > returnInterval
+	if !isUsable || isDue && !n.target.isHome(l.region) {
 		n.startSearch(false)
+	} else if isDue && l.conn.address != n.preferred[0] {
+		n.searched = time.Now()
+		go n.spread(l)
 	}
 	s := n.search
 	n.mu.Unlock()
@@ -102,7 +113,7 @@ func (n *nodes) startSearch(isFaulty bool) {
 func (n *nodes) replace(old *link, s *search, isFaulty bool) {
 	defer close(s.done)
 	isLast := func(address string) bool { return old != nil && address == old.conn.address }
-	// Only one search runs at a time, and only it changes n.hello.
+	// Only one search runs at a time, and nothing else changes n.hello meanwhile.
 	found := n.choose(n.target.seeds, isLast, n.hello, nil)
 	n.isForeign.Store(found.isForeign)
 
@@ -124,21 +135,27 @@ func (n *nodes) replace(old *link, s *search, isFaulty bool) {
 	case keepsOld:
 		found.discard()
 		s.link = old
+		go n.spread(old)
 	case found.failure != nil:
 		s.failure = found.failure
 	default:
-		n.hello = found.hello
-		n.link = n.open(found, false)
+		n.settle(found)
 		s.link = n.link
-		clear(n.detour.scopes)
 	}
+}
+
+// settle makes a node the home node. The caller holds the mutex.
+func (n *nodes) settle(found candidate) {
+	n.hello, n.link = found.hello, n.open(found, false)
+	clear(n.detour.scopes)
 }
 
 // open starts a link. The caller holds the mutex.
 func (n *nodes) open(found candidate, isDetour bool) *link {
 	n.ids.observe(found.hello.Clock, time.Now())
 	l := newLink(found.conn, found.hello, &n.mu, n.ids)
-	l.isDetour, l.roundTrip = isDetour, found.elapsed
+	l.isDetour.Store(isDetour)
+	l.roundTrip = found.elapsed
 	go l.run()
 	return l
 }

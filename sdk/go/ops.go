@@ -30,8 +30,12 @@ func OpGet(key string, opts ...Option) Op {
 
 // OpPut is [Client.Put] for a batch or a transaction.
 func OpPut(key string, value []byte, opts ...Option) Op {
-	return Op{opts: opts, takes: ttlOption | siblingsOption, build: func(o *options) *pb.Command {
-		return &pb.Command{Operation: &pb.Command_Put{Put: &pb.Put{Key: []byte(key), Value: value, Context: o.siblings}}}
+	return Op{opts: opts, takes: ttlOption | keepExpiryOption | siblingsOption, build: func(o *options) *pb.Command {
+		put := &pb.Put{Key: []byte(key), Value: value, Context: o.siblings}
+		if o.keepsExpiry {
+			return &pb.Command{Operation: &pb.Command_PutKeepingExpiry{PutKeepingExpiry: put}}
+		}
+		return &pb.Command{Operation: &pb.Command_Put{Put: put}}
 	}}
 }
 
@@ -44,7 +48,7 @@ func OpDelete(key string, opts ...Option) Op {
 
 // OpCompareAndSet is [Client.CompareAndSet] for a batch.
 func OpCompareAndSet(expected Condition, value []byte, opts ...Option) Op {
-	return swap(expected, present(value), opts, ttlOption)
+	return swap(expected, present(value), opts, ttlOption|keepExpiryOption)
 }
 
 // OpCompareAndDelete is [Client.CompareAndDelete] for a batch.
@@ -67,7 +71,10 @@ func swap(expected Condition, value []byte, opts []Option, takes optionKind) Op 
 	if swap.Expected == nil {
 		return Op{err: invalid("this call takes IfValue, IfVersion or IfAbsent: use Transact for other conditions")}
 	}
-	return Op{opts: opts, takes: takes, build: func(*options) *pb.Command {
+	return Op{opts: opts, takes: takes, build: func(o *options) *pb.Command {
+		if o.keepsExpiry {
+			return &pb.Command{Operation: &pb.Command_CompareAndSetKeepingExpiry{CompareAndSetKeepingExpiry: swap}}
+		}
 		return &pb.Command{Operation: &pb.Command_CompareAndSet{CompareAndSet: swap}}
 	}}
 }

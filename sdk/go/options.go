@@ -35,6 +35,7 @@ const (
 	ttlOption
 	// No option has this kind. It marks the calls that only warn of a TTL.
 	unusedTTL
+	keepExpiryOption
 	siblingsOption
 	boundOptions
 	spanOptions
@@ -66,6 +67,7 @@ type options struct {
 	inFlightMax  int
 
 	ttl         *uint64
+	keepsExpiry bool
 	siblings    []byte
 	least, most *int64
 
@@ -75,6 +77,8 @@ type options struct {
 	reverse, keysOnly, initial bool
 	snapshot                   bool
 	position                   string
+	everyChange                bool
+	sinceMs                    uint64
 
 	filter        []string
 	sum, min, max *string
@@ -249,6 +253,12 @@ func TTL(ttl time.Duration) Option {
 	return option{"TTL", ttlOption, func(o *options) { o.ttl = &millis }, positive("TTL", ttl)}
 }
 
+// KeepExpiry makes a put, a compare-and-set or an update leave the expiry of an existing register as
+// it is. A [TTL] then applies only to a new key. The write is conditional: see [Level].
+func KeepExpiry() Option {
+	return option{"KeepExpiry", keepExpiryOption, func(o *options) { o.keepsExpiry = true }, nil}
+}
+
 // Replacing makes a put or a delete replace the siblings of a read. Pass its [State.Context].
 func Replacing(context []byte) Option {
 	return option{"Replacing", siblingsOption, func(o *options) { o.siblings = context }, nil}
@@ -308,6 +318,20 @@ func Initial() Option {
 // Resume continues a watch of the same keys from a position, unless that is empty.
 func Resume(position string) Option {
 	return option{"Resume", watchOptions, func(o *options) { o.position = position }, nil}
+}
+
+// EveryChange makes a watch report every change with [Event.Old], also after a pause, or else an
+// [EventReset]. It needs [KeyspaceSettings.KeepChanges], and level strict or sequential. Pass it
+// again with [Resume].
+func EveryChange() Option {
+	return option{"EveryChange", watchOptions, func(o *options) { o.everyChange = true }, nil}
+}
+
+// Since makes a watch begin this long ago, and implies [EveryChange]. It excludes [Initial]. A
+// position in [Resume] overrides it.
+func Since(ago time.Duration) Option {
+	set := func(o *options) { o.everyChange, o.sinceMs = true, toMillis(ago) }
+	return option{"Since", watchOptions, set, positive("Since", ago)}
 }
 
 // Repeatable declares a nested [Client.Transaction] safe to repeat, so that the enclosing function

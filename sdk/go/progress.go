@@ -2,6 +2,7 @@ package latitude
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -47,17 +48,20 @@ func (p progress) hasUnread(frame uint64) bool {
 }
 
 // parts collects a large frame that a node sends in parts.
-type parts []byte
+type parts struct {
+	received [][]byte
+	bytes    int
+}
 
-// add appends a part. After the last one, it decodes the frame into whole.
+// add keeps a part. After the last one, it joins them, and decodes the frame into whole.
 func (p *parts) add(part []byte, isLast bool, whole proto.Message) error {
-	if len(*p)+len(part) > replyBytesMax {
+	if p.bytes += len(part); p.bytes > replyBytesMax {
 		return errors.New("a frame has more than 20 MiB")
 	}
-	if *p = append(*p, part...); !isLast {
+	if p.received = append(p.received, part); !isLast {
 		return nil
 	}
-	joined := *p
-	*p = nil
+	joined := slices.Concat(p.received...)
+	*p = parts{}
 	return proto.Unmarshal(joined, whole)
 }

@@ -1,7 +1,9 @@
 package latitude
 
 import (
+	"bytes"
 	"math/big"
+	"strconv"
 	"strings"
 	"time"
 
@@ -62,7 +64,8 @@ type State struct {
 	TTL     time.Duration
 
 	// Value is the value of a register.
-	Value   []byte
+	Value []byte
+	// Counter is the sum of a counter, or the integer in a register, or else 0.
 	Counter int64
 	// ExactCounter is nil unless the sum exceeds 64 bits. Counter then has the nearest limit. Only an
 	// [Event] can have such a sum: other reads fail with the reason OVERFLOW.
@@ -92,7 +95,7 @@ type Written struct {
 	Applied bool
 	// Version is the new version. After a compare-and-set that was not applied, it is the current one.
 	Version Version
-	// Sum is the counter after a strict or sequential add. HasSum is false after any other write.
+	// Sum is the new number after a strict or sequential add. HasSum is false after any other write.
 	Sum    int64
 	HasSum bool
 	// FailedCondition is the index of the first condition that did not hold, if a transaction was
@@ -133,6 +136,7 @@ func stateOf(raw stored, found bool) State {
 	}
 	if found && typed == nil {
 		state.Value = present(raw.GetValue())
+		state.Counter = integerOf(state.Value)
 	}
 	for _, element := range typed.GetSet().GetElements() {
 		state.Elements = append(state.Elements, string(element))
@@ -204,4 +208,17 @@ func (v Version) raw() *pb.Version {
 		raw.Writer = &pb.Version_Client{Client: v.Client[:]}
 	}
 	return raw
+}
+
+// integerOf returns the number in a register as an add writes it, or else 0.
+func integerOf(value []byte) int64 {
+	// This check also spares most other values the allocation of an error.
+	digits := bytes.TrimPrefix(value, []byte("-"))
+	if len(digits) == 0 || len(digits) > 19 || digits[0] < '1' || digits[0] > '9' {
+		return 0
+	}
+	if number, err := strconv.ParseInt(string(value), 10, 64); err == nil {
+		return number
+	}
+	return 0
 }

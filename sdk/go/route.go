@@ -66,15 +66,15 @@ func (c *call) connect(ctx context.Context) (*link, *pb.Error) {
 			c.returnHome()
 		}
 	}
-	if c.isAway != l.isDetour {
-		c.isAway, c.began = l.isDetour, time.Now()
+	if isAway := l.isDetour.Load(); c.isAway != isAway {
+		c.isAway, c.began = isAway, time.Now()
 	}
 	return l, nil
 }
 
 // divert moves only this call from the home node to the detour, or back.
 func (c *call) divert(l *link, failure *pb.Error) {
-	if l.isDetour {
+	if l.isDetour.Load() {
 		c.nodes.leaveDetour(l)
 		c.returnHome()
 	} else if l.isOpen() {

@@ -29,7 +29,7 @@ const readKeysMax = 128
 
 const (
 	usedLate       = "the transaction is used after its function has returned: wait for each goroutine"
-	readAfterWrite = "the transaction reads %v after writing it, which only registers allow"
+	readAfterWrite = "the transaction reads %v after writing it, which only a put or a delete of a register allows: read it first"
 )
 
 // refusedWrites are the refusals of a commit that depend on its writes, and so on the values that
@@ -201,8 +201,8 @@ func (tx *Tx) Counter(ctx context.Context, keyspace *Client, key string) (int64,
 	return 0, newError("TYPE_MISMATCH", "the keyspace has no counters: use Get or GetMany")
 }
 
-// GetMany reads keys of any type in parallel. Only a register can be read after this
-// transaction has written it.
+// GetMany reads keys of any type in parallel. After a write of this transaction, only a put or a
+// delete of a register can be read.
 func (tx *Tx) GetMany(ctx context.Context, keyspace *Client, keys []string) ([]State, error) {
 	results, err := tx.read(ctx, keyspace, keys)
 	var states []State
@@ -212,7 +212,8 @@ func (tx *Tx) GetMany(ctx context.Context, keyspace *Client, keys []string) ([]S
 	return states, err
 }
 
-// Put writes a register. It replaces an earlier put or delete of the key, and takes [TTL].
+// Put writes a register. It replaces an earlier put or delete of the key, and takes [TTL] and
+// [KeepExpiry].
 func (tx *Tx) Put(keyspace *Client, key string, value []byte, opts ...Option) {
 	tx.Write(keyspace, OpPut(key, value, opts...))
 }
@@ -220,7 +221,8 @@ func (tx *Tx) Put(keyspace *Client, key string, value []byte, opts ...Option) {
 // Delete deletes a key.
 func (tx *Tx) Delete(keyspace *Client, key string) { tx.Write(keyspace, OpDelete(key)) }
 
-// Add adds to a counter. With [AtLeast] or [AtMost], the transaction can fail with [ErrOutOfBounds].
+// Add adds to a counter or to a register. With [AtLeast] or [AtMost], the transaction can fail with
+// [ErrOutOfBounds]. The function cannot read the key afterwards, and cannot have another write of it.
 func (tx *Tx) Add(keyspace *Client, key string, amount int64, opts ...Option) {
 	tx.Write(keyspace, OpAdd(key, amount, opts...))
 }
@@ -251,6 +253,7 @@ func (tx *Tx) buffer(keyspace *Client, op Op) error {
 		place, _ := slices.BinarySearch(tx.sorted[target.keyspace], target.key)
 		tx.sorted[target.keyspace] = slices.Insert(tx.sorted[target.keyspace], place, target.key)
 	case registerAfter(write) != nil && registerAfter(tx.writes[index]) != nil:
+		keepExpiryOf(tx.writes[index].Write, write.Write)
 		tx.writes[index] = write
 	default:
 		return invalid("the transaction writes %v twice: use one add or one edit", target)
@@ -431,9 +434,23 @@ func (tx *Tx) changedRead(result Committed) string {
 
 func addressOf(write *pb.CommitWrite) address { return address{write.Keyspace, keyOf(write.Write)} }
 
+// keepExpiryOf makes a put with [KeepExpiry] keep the expiry of the earlier write that it replaces.
+func keepExpiryOf(earlier, later *pb.TransactWrite) {
+	put := later.GetPutKeepingExpiry()
+	if put == nil {
+		return
+	}
+	if earlier.GetPutKeepingExpiry() == nil {
+		later.Operation = &pb.TransactWrite_Put{Put: put}
+	}
+	if earlier.GetDelete() == nil {
+		later.TtlMs = earlier.TtlMs
+	}
+}
+
 // registerAfter returns the state of a register after a put or a delete, and nil for any other write.
 func registerAfter(write *pb.CommitWrite) *pb.GetResult {
-	if put := write.Write.GetPut(); put != nil && len(put.Context) == 0 {
+	if put := cmp.Or(write.Write.GetPut(), write.Write.GetPutKeepingExpiry()); put != nil && len(put.Context) == 0 {
 		return &pb.GetResult{Value: put.Value, Version: &pb.Version{}}
 	}
 	if remove := write.Write.GetDelete(); remove != nil && len(remove.Context) == 0 {

@@ -17,9 +17,9 @@ var ErrDelete = errors.New("delete the key")
 // key does not exist. If change fails, Update writes nothing and returns its error.
 //
 // It reads and writes at level strict, and calls change again after a concurrent write. It takes
-// [TTL] and [Timeout].
+// [TTL], [KeepExpiry] and [Timeout].
 func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error), opts ...Option) ([]byte, error) {
-	o, err := c.options(opts, timeoutOption|ttlOption)
+	o, err := c.options(opts, timeoutOption|ttlOption|keepExpiryOption)
 	if err != nil {
 		return nil, err
 	}

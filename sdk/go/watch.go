@@ -39,6 +39,21 @@ type Event struct {
 	// End is the exclusive end of the keys of a reset. It is empty if they have no upper bound.
 	End string
 	State
+	// Merged is true if the event has the key's newest state, and may omit earlier changes, as in the
+	// initial content and after a reset.
+	Merged bool
+	// Changed is the commit timestamp of the change. The writes of a transaction share it.
+	Changed uint64
+
+	// Old is the state before the change. Its Found is false if the key did not exist. Old, Partial
+	// and Index need [EveryChange], and have no meaning in a reset or a merged event.
+	Old State
+	// Partial is true if both states of a set or a map have only the elements or fields that the
+	// write has named. Those that only Old has were removed.
+	Partial bool
+	// Index is the place of the change in its log entry. With Key and Changed, it identifies the change.
+	Index uint32
+
 	position position
 }
 
@@ -49,7 +64,8 @@ func (e Event) Position() string { return e.position.String() }
 // Watch yields the changes of the keys with a prefix, from the start of the loop on. It resumes
 // after failures, at any node. It ends with an error if ctx ends or no retry can succeed.
 //
-// It takes a [Level], [Start], [End], [Initial], [Resume], and a [Timeout] for its start.
+// It takes a [Level], [Start], [End], [Initial], [Resume], [EveryChange], [Since], and a [Timeout]
+// for its start.
 func (c *Client) Watch(ctx context.Context, prefix string, opts ...Option) iter.Seq2[Event, error] {
 	return eventsOf(ctx, func() (*Watcher, error) { return c.OpenWatch(ctx, prefix, opts...) })
 }
@@ -95,6 +111,9 @@ func (c *Client) OpenWatch(ctx context.Context, prefix string, opts ...Option) (
 	if err != nil {
 		return nil, err
 	}
+	if o.initial && o.sinceMs > 0 {
+		return nil, invalid("a watch cannot have both Initial and Since: remove one of them")
+	}
 	ctx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	var from position
@@ -111,13 +130,13 @@ func (c *Client) OpenWatch(ctx context.Context, prefix string, opts ...Option) (
 	if err != nil {
 		return nil, err
 	}
-	// A position without marks is from a watch that had not passed the first frame of its initial
-	// content.
-	request := &pb.WatchRequest{Keyspace: c.keyspace, Level: o.level, Initial: o.initial || o.position != ""}
+	request := &pb.WatchRequest{Keyspace: c.keyspace, Level: o.level, EveryChange: o.everyChange, SinceMs: o.sinceMs}
+	// A position without marks is from a watch that had not passed its first frame, so it begins again.
+	request.Initial = o.initial || o.position != "" && o.sinceMs == 0
 	request.Start, request.End = o.span(prefix)
 	life, stop := context.WithCancel(c.nodes.ctx)
 	w := &Watcher{
-		feed: startFeed(life, c, request, from, o.timeout), close: stop,
+		feed: startFeed(life, c, request, from, o.timeout, false), close: stop,
 		turn: make(chan struct{}, 1), owesCaughtUp: o.initial, handled: from,
 	}
 	for {
@@ -127,7 +146,7 @@ func (c *Client) OpenWatch(ctx context.Context, prefix string, opts ...Option) (
 			return nil, err
 		}
 		w.accept(frame)
-		if frame.CaughtUp || o.initial || o.position != "" {
+		if frame.CaughtUp || o.initial || o.position != "" || o.sinceMs > 0 {
 			return w, nil
 		}
 	}
@@ -190,11 +209,20 @@ func (w *Watcher) setHandled(p position) {
 	w.handled = p
 }
 
+func eventOf(kind EventKind, raw *pb.Event, at position) Event {
+	old := raw.Detail.GetOld()
+	return Event{
+		Kind: kind, Key: string(raw.Key), End: string(raw.End), State: stateOf(raw, kind == EventPut),
+		Merged: raw.Merged, Changed: raw.Changed,
+		Old: stateOf(old, old != nil), Partial: raw.Detail.GetPartial(), Index: raw.Detail.GetIndex(),
+		position: at,
+	}
+}
+
 func (w *Watcher) accept(frame feedFrame) {
 	for _, raw := range frame.Events {
 		if kind, ok := eventKinds[raw.Kind]; ok {
-			state := stateOf(raw, kind == EventPut)
-			w.events = append(w.events, Event{kind, string(raw.Key), string(raw.End), state, frame.before})
+			w.events = append(w.events, eventOf(kind, raw, frame.before))
 		}
 	}
 	if frame.CaughtUp && w.owesCaughtUp {

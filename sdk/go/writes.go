@@ -2,7 +2,7 @@ package latitude
 
 import "context"
 
-// Put writes a register, or adds a sibling. It takes [TTL] and [Replacing].
+// Put writes a register, or adds a sibling. It takes [TTL], [KeepExpiry] and [Replacing].
 func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...Option) (Written, error) {
 	return c.write(ctx, OpPut(key, value, opts...))
 }
@@ -14,11 +14,11 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...Option) (Writte
 
 // PutIfAbsent writes a register that does not exist. It takes [TTL].
 func (c *Client) PutIfAbsent(ctx context.Context, key string, value []byte, opts ...Option) (Written, error) {
-	return c.CompareAndSet(ctx, IfAbsent(key), value, opts...)
+	return c.write(ctx, swap(IfAbsent(key), present(value), opts, ttlOption))
 }
 
 // CompareAndSet writes the register that the condition names, if the condition holds. That is
-// [IfValue], [IfVersion] or [IfAbsent]. It takes [TTL].
+// [IfValue], [IfVersion] or [IfAbsent]. It takes [TTL] and [KeepExpiry].
 func (c *Client) CompareAndSet(ctx context.Context, expected Condition, value []byte, opts ...Option) (Written, error) {
 	return c.write(ctx, OpCompareAndSet(expected, value, opts...))
 }
@@ -28,7 +28,10 @@ func (c *Client) CompareAndDelete(ctx context.Context, expected Condition, opts 
 	return c.write(ctx, OpCompareAndDelete(expected, opts...))
 }
 
-// Add adds to a counter. It takes [TTL], [AtLeast] and [AtMost].
+// Add adds to a counter or to a register. It takes [TTL], [AtLeast] and [AtMost].
+//
+// A register must be absent or hold a decimal 64-bit integer, and needs level strict or sequential.
+// It keeps its expiry, unless the call or the handle has a TTL.
 func (c *Client) Add(ctx context.Context, key string, amount int64, opts ...Option) (Written, error) {
 	return c.write(ctx, OpAdd(key, amount, opts...))
 }

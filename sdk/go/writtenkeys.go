@@ -35,7 +35,12 @@ func newWrittenKeys() *writtenKeys {
 func (w *writtenKeys) add(target address) {
 	w.insert(target.flat())
 	for w.bytes > recordBytesMax {
-		w.shorten()
+		// Cutting a quarter off the longest entries merges neighbours.
+		longest := 0
+		for prefix := range w.prefixes {
+			longest = max(longest, len(prefix))
+		}
+		w.shorten(longest * 3 / 4)
 	}
 }
 
@@ -66,13 +71,9 @@ func (w *writtenKeys) insert(flat string) {
 	}
 }
 
-// shorten cuts a quarter off the longest entries, which merges neighbours.
-func (w *writtenKeys) shorten() {
-	longer, longest := w.prefixes, 0
-	for prefix := range longer {
-		longest = max(longest, len(prefix))
-	}
-	*w = writtenKeys{prefixes: map[string]bool{}, lengthMax: longest * 3 / 4}
+func (w *writtenKeys) shorten(lengthMax int) {
+	longer := w.prefixes
+	*w = writtenKeys{prefixes: map[string]bool{}, lengthMax: lengthMax}
 	for prefix := range longer {
 		w.insert(prefix)
 	}
@@ -103,6 +104,9 @@ func (s *session) recordWrite(write *pb.Command) {
 	}
 	for _, target := range addressesOf(write) {
 		for _, record := range s.records {
+			if write.GetDeletePrefix() != nil {
+				record.shorten(len(record.cut(target.flat())))
+			}
 			record.add(target)
 		}
 	}
@@ -123,6 +127,8 @@ func addressesOf(write *pb.Command) (addresses []address) {
 			addresses = append(addresses, address{keyspace, keyOf(item)})
 		}
 		return addresses
+	case *pb.Command_DeletePrefix:
+		return []address{{keyspace, string(operation.DeletePrefix.Prefix)}}
 	case *pb.Command_Lock, *pb.Command_RenewLock, *pb.Command_Unlock:
 		keyspace = cmp.Or(write.Keyspace, "locks")
 	}

@@ -87,7 +87,8 @@ function assignments(imports) {
 
 // `buf breaking` covers the generated code, which has the only path with a `*`.
 const { exports } = JSON.parse(readFileSync(resolve(oldPackage, "package.json"), "utf8"));
-for (const entry of Object.values(exports).filter((path) => !path.includes("*"))) {
+const paths = Object.values(exports).map((target) => target.default ?? target);
+for (const entry of paths.filter((path) => !path.includes("*"))) {
   const from = (dir) => JSON.stringify(resolve(dir, entry));
   const imports = `import * as Old from ${from(oldPackage)}; import * as New from ${from(newPackage)};`;
   const lines = [imports, ...assignments(imports)];

@@ -564,7 +564,7 @@ func (x SetUserRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetUserRequest_Change.Descriptor instead.
 func (SetUserRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86, 0}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92, 0}
 }
 
 type InitRequest struct {
@@ -2634,7 +2634,9 @@ type CreateKeyspaceRequest struct {
 	Homes []*Home `protobuf:"bytes,20,rep,name=homes,proto3" json:"homes,omitempty"`
 	// A soft limit on the size of one copy of the data. Above it, writes that add data fail with VALUE_TOO_LARGE.
 	// 0: no limit.
-	MaxSizeBytes  uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
+	MaxSizeBytes uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
+	// How long every change is kept with its old value, for watches with `every_change`. 0: none is kept.
+	KeepChangesMs uint64 `protobuf:"varint,23,opt,name=keep_changes_ms,json=keepChangesMs,proto3" json:"keep_changes_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2788,6 +2790,13 @@ func (x *CreateKeyspaceRequest) GetMaxSizeBytes() uint64 {
 	return 0
 }
 
+func (x *CreateKeyspaceRequest) GetKeepChangesMs() uint64 {
+	if x != nil {
+		return x.KeepChangesMs
+	}
+	return 0
+}
+
 type CreateKeyspaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace      *KeyspaceStatus        `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
@@ -2936,7 +2945,9 @@ type KeyspaceStatus struct {
 	MaxSizeBytes uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3" json:"max_size_bytes,omitempty"`
 	// The size that counts towards the limit, as the serving node last knew it. Only ListKeyspaces sets it, once a
 	// keyspace with a limit has been measured.
-	SizeBytes     *uint64 `protobuf:"varint,22,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	SizeBytes *uint64 `protobuf:"varint,22,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// As in CreateKeyspaceRequest.
+	KeepChangesMs uint64 `protobuf:"varint,23,opt,name=keep_changes_ms,json=keepChangesMs,proto3" json:"keep_changes_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3086,6 +3097,13 @@ func (x *KeyspaceStatus) GetMaxSizeBytes() uint64 {
 func (x *KeyspaceStatus) GetSizeBytes() uint64 {
 	if x != nil && x.SizeBytes != nil {
 		return *x.SizeBytes
+	}
+	return 0
+}
+
+func (x *KeyspaceStatus) GetKeepChangesMs() uint64 {
+	if x != nil {
+		return x.KeepChangesMs
 	}
 	return 0
 }
@@ -3810,6 +3828,427 @@ func (x *SplitRangeReply) GetCreated() bool {
 	return false
 }
 
+type MergeRangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The keyspace whose ranges merge down to the size limit, whatever their load. Ignored with `range_id`.
+	Keyspace string `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// If it is not 0, only this range merges, with the next one and whatever their size.
+	RangeId uint64 `protobuf:"varint,2,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	// Changes nothing, and returns the expected result.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MergeRangesRequest) Reset() {
+	*x = MergeRangesRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MergeRangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MergeRangesRequest) ProtoMessage() {}
+
+func (x *MergeRangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MergeRangesRequest.ProtoReflect.Descriptor instead.
+func (*MergeRangesRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *MergeRangesRequest) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *MergeRangesRequest) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *MergeRangesRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type MergeRangesReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of merges in this call.
+	Merged uint32 `protobuf:"varint,1,opt,name=merged,proto3" json:"merged,omitempty"`
+	// The number of ranges that the keyspace has afterwards.
+	Ranges uint32 `protobuf:"varint,2,opt,name=ranges,proto3" json:"ranges,omitempty"`
+	// The range that the last merge has made.
+	RangeId uint64 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	// Whether further ranges can merge.
+	HasMore bool `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	// With `has_more`: the latest reason for a delay, if there was one.
+	WaitsFor string `protobuf:"bytes,5,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// Without `has_more`: the bounds that stay.
+	Kept          []*KeptBounds `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MergeRangesReply) Reset() {
+	*x = MergeRangesReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MergeRangesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MergeRangesReply) ProtoMessage() {}
+
+func (x *MergeRangesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MergeRangesReply.ProtoReflect.Descriptor instead.
+func (*MergeRangesReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *MergeRangesReply) GetMerged() uint32 {
+	if x != nil {
+		return x.Merged
+	}
+	return 0
+}
+
+func (x *MergeRangesReply) GetRanges() uint32 {
+	if x != nil {
+		return x.Ranges
+	}
+	return 0
+}
+
+func (x *MergeRangesReply) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *MergeRangesReply) GetHasMore() bool {
+	if x != nil {
+		return x.HasMore
+	}
+	return false
+}
+
+func (x *MergeRangesReply) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
+}
+
+func (x *MergeRangesReply) GetKept() []*KeptBounds {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+type KeptBounds struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bounds uint32                 `protobuf:"varint,1,opt,name=bounds,proto3" json:"bounds,omitempty"`
+	// Why the ranges on their two sides do not merge.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptBounds) Reset() {
+	*x = KeptBounds{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptBounds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptBounds) ProtoMessage() {}
+
+func (x *KeptBounds) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptBounds.ProtoReflect.Descriptor instead.
+func (*KeptBounds) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *KeptBounds) GetBounds() uint32 {
+	if x != nil {
+		return x.Bounds
+	}
+	return 0
+}
+
+func (x *KeptBounds) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type PurgeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The keyspace to purge. Empty: all. Dropped keyspaces are always included.
+	Keyspace string `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// Starts no purge.
+	StatusOnly    bool `protobuf:"varint,2,opt,name=status_only,json=statusOnly,proto3" json:"status_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeRequest) Reset() {
+	*x = PurgeRequest{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeRequest) ProtoMessage() {}
+
+func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
+func (*PurgeRequest) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *PurgeRequest) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *PurgeRequest) GetStatusOnly() bool {
+	if x != nil {
+		return x.StatusOnly
+	}
+	return false
+}
+
+type PurgeReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of the purge that covers the latest call. 0 if there was none.
+	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// The step of the running purge, from 1 to 5. 0 if none runs.
+	Step uint32 `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`
+	// The current obstacles, as sentences.
+	WaitsFor []string `protobuf:"bytes,3,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// The last purge that has ended.
+	Finished      *PurgeResult `protobuf:"bytes,4,opt,name=finished,proto3" json:"finished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeReply) Reset() {
+	*x = PurgeReply{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeReply) ProtoMessage() {}
+
+func (x *PurgeReply) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeReply.ProtoReflect.Descriptor instead.
+func (*PurgeReply) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *PurgeReply) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *PurgeReply) GetStep() uint32 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *PurgeReply) GetWaitsFor() []string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return nil
+}
+
+func (x *PurgeReply) GetFinished() *PurgeResult {
+	if x != nil {
+		return x.Finished
+	}
+	return nil
+}
+
+type PurgeResult struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// It covers the deletions before this time.
+	CalledUnixMs uint64 `protobuf:"varint,2,opt,name=called_unix_ms,json=calledUnixMs,proto3" json:"called_unix_ms,omitempty"`
+	// Empty: all keyspaces.
+	Keyspace string `protobuf:"bytes,3,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// The number of stores that it has rewritten.
+	Stores uint32 `protobuf:"varint,4,opt,name=stores,proto3" json:"stores,omitempty"`
+	// The places that may still have deleted keys, and that only an operator can clear, as sentences.
+	Remains []string `protobuf:"bytes,5,rep,name=remains,proto3" json:"remains,omitempty"`
+	// The nodes that have left the cluster. No purge reaches their disks.
+	RemovedNodes  []uint32 `protobuf:"varint,6,rep,packed,name=removed_nodes,json=removedNodes,proto3" json:"removed_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeResult) Reset() {
+	*x = PurgeResult{}
+	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeResult) ProtoMessage() {}
+
+func (x *PurgeResult) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeResult.ProtoReflect.Descriptor instead.
+func (*PurgeResult) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *PurgeResult) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *PurgeResult) GetCalledUnixMs() uint64 {
+	if x != nil {
+		return x.CalledUnixMs
+	}
+	return 0
+}
+
+func (x *PurgeResult) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *PurgeResult) GetStores() uint32 {
+	if x != nil {
+		return x.Stores
+	}
+	return 0
+}
+
+func (x *PurgeResult) GetRemains() []string {
+	if x != nil {
+		return x.Remains
+	}
+	return nil
+}
+
+func (x *PurgeResult) GetRemovedNodes() []uint32 {
+	if x != nil {
+		return x.RemovedNodes
+	}
+	return nil
+}
+
 type PlanRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Simulates adding this many nodes in each region.
@@ -3822,7 +4261,7 @@ type PlanRequest struct {
 
 func (x *PlanRequest) Reset() {
 	*x = PlanRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3834,7 +4273,7 @@ func (x *PlanRequest) String() string {
 func (*PlanRequest) ProtoMessage() {}
 
 func (x *PlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[43]
+	mi := &file_latitude_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3847,7 +4286,7 @@ func (x *PlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRequest.ProtoReflect.Descriptor instead.
 func (*PlanRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PlanRequest) GetJoin() []*RegionReplicas {
@@ -3880,7 +4319,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +4331,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[44]
+	mi := &file_latitude_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +4344,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PlanReply) GetMoves() []*PlannedMove {
@@ -3946,7 +4385,7 @@ type NewNode struct {
 
 func (x *NewNode) Reset() {
 	*x = NewNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4397,7 @@ func (x *NewNode) String() string {
 func (*NewNode) ProtoMessage() {}
 
 func (x *NewNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[45]
+	mi := &file_latitude_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4410,7 @@ func (x *NewNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewNode.ProtoReflect.Descriptor instead.
 func (*NewNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NewNode) GetNode() uint32 {
@@ -4005,7 +4444,7 @@ type PlannedMove struct {
 
 func (x *PlannedMove) Reset() {
 	*x = PlannedMove{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4456,7 @@ func (x *PlannedMove) String() string {
 func (*PlannedMove) ProtoMessage() {}
 
 func (x *PlannedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[46]
+	mi := &file_latitude_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4469,7 @@ func (x *PlannedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedMove.ProtoReflect.Descriptor instead.
 func (*PlannedMove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PlannedMove) GetRangeId() uint64 {
@@ -4094,7 +4533,7 @@ type BlockedMove struct {
 
 func (x *BlockedMove) Reset() {
 	*x = BlockedMove{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4106,7 +4545,7 @@ func (x *BlockedMove) String() string {
 func (*BlockedMove) ProtoMessage() {}
 
 func (x *BlockedMove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[47]
+	mi := &file_latitude_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4119,7 +4558,7 @@ func (x *BlockedMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedMove.ProtoReflect.Descriptor instead.
 func (*BlockedMove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BlockedMove) GetRangeId() uint64 {
@@ -4164,7 +4603,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4176,7 +4615,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[48]
+	mi := &file_latitude_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4189,7 +4628,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LoadRequest) GetKeyspace() string {
@@ -4232,7 +4671,7 @@ type LoadReply struct {
 
 func (x *LoadReply) Reset() {
 	*x = LoadReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4683,7 @@ func (x *LoadReply) String() string {
 func (*LoadReply) ProtoMessage() {}
 
 func (x *LoadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[49]
+	mi := &file_latitude_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4696,7 @@ func (x *LoadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadReply.ProtoReflect.Descriptor instead.
 func (*LoadReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LoadReply) GetNodes() []*NodeLoad {
@@ -4321,7 +4760,7 @@ type KeyspaceLoad struct {
 
 func (x *KeyspaceLoad) Reset() {
 	*x = KeyspaceLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4333,7 +4772,7 @@ func (x *KeyspaceLoad) String() string {
 func (*KeyspaceLoad) ProtoMessage() {}
 
 func (x *KeyspaceLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[50]
+	mi := &file_latitude_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4346,7 +4785,7 @@ func (x *KeyspaceLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceLoad.ProtoReflect.Descriptor instead.
 func (*KeyspaceLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *KeyspaceLoad) GetKeyspace() string {
@@ -4382,7 +4821,7 @@ type RoundTrip struct {
 
 func (x *RoundTrip) Reset() {
 	*x = RoundTrip{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4394,7 +4833,7 @@ func (x *RoundTrip) String() string {
 func (*RoundTrip) ProtoMessage() {}
 
 func (x *RoundTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[51]
+	mi := &file_latitude_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4407,7 +4846,7 @@ func (x *RoundTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
 func (*RoundTrip) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RoundTrip) GetFromRegion() string {
@@ -4446,7 +4885,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4897,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[52]
+	mi := &file_latitude_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4910,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Rates) GetLogWrites() float64 {
@@ -4529,7 +4968,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +4980,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[53]
+	mi := &file_latitude_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +4993,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodeLoad) GetNode() uint32 {
@@ -4663,7 +5102,7 @@ type Latencies struct {
 
 func (x *Latencies) Reset() {
 	*x = Latencies{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4675,7 +5114,7 @@ func (x *Latencies) String() string {
 func (*Latencies) ProtoMessage() {}
 
 func (x *Latencies) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[54]
+	mi := &file_latitude_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4688,7 +5127,7 @@ func (x *Latencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latencies.ProtoReflect.Descriptor instead.
 func (*Latencies) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Latencies) GetLevel() Level {
@@ -4723,7 +5162,7 @@ type RegionLoad struct {
 
 func (x *RegionLoad) Reset() {
 	*x = RegionLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +5174,7 @@ func (x *RegionLoad) String() string {
 func (*RegionLoad) ProtoMessage() {}
 
 func (x *RegionLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[55]
+	mi := &file_latitude_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +5187,7 @@ func (x *RegionLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionLoad.ProtoReflect.Descriptor instead.
 func (*RegionLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RegionLoad) GetRegion() string {
@@ -4785,7 +5224,7 @@ type RangeLoad struct {
 
 func (x *RangeLoad) Reset() {
 	*x = RangeLoad{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4797,7 +5236,7 @@ func (x *RangeLoad) String() string {
 func (*RangeLoad) ProtoMessage() {}
 
 func (x *RangeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[56]
+	mi := &file_latitude_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4810,7 +5249,7 @@ func (x *RangeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLoad.ProtoReflect.Descriptor instead.
 func (*RangeLoad) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RangeLoad) GetRangeId() uint64 {
@@ -4890,7 +5329,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5341,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[57]
+	mi := &file_latitude_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5354,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HotKey) GetRangeId() uint64 {
@@ -4954,7 +5393,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4966,7 +5405,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[58]
+	mi := &file_latitude_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4979,7 +5418,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 type FinishUpgradeReply struct {
@@ -4992,7 +5431,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +5443,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[59]
+	mi := &file_latitude_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +5456,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *FinishUpgradeReply) GetFeatureLevel() uint32 {
@@ -5036,7 +5475,7 @@ type ExplainRangeRequest struct {
 
 func (x *ExplainRangeRequest) Reset() {
 	*x = ExplainRangeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5048,7 +5487,7 @@ func (x *ExplainRangeRequest) String() string {
 func (*ExplainRangeRequest) ProtoMessage() {}
 
 func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[60]
+	mi := &file_latitude_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5061,7 +5500,7 @@ func (x *ExplainRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRangeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ExplainRangeRequest) GetRangeId() uint64 {
@@ -5085,7 +5524,7 @@ type ExplainRangeReply struct {
 
 func (x *ExplainRangeReply) Reset() {
 	*x = ExplainRangeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5536,7 @@ func (x *ExplainRangeReply) String() string {
 func (*ExplainRangeReply) ProtoMessage() {}
 
 func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[61]
+	mi := &file_latitude_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5549,7 @@ func (x *ExplainRangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRangeReply.ProtoReflect.Descriptor instead.
 func (*ExplainRangeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExplainRangeReply) GetRange() *RangeLoad {
@@ -5153,7 +5592,7 @@ type ReplicaPlace struct {
 
 func (x *ReplicaPlace) Reset() {
 	*x = ReplicaPlace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5604,7 @@ func (x *ReplicaPlace) String() string {
 func (*ReplicaPlace) ProtoMessage() {}
 
 func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[62]
+	mi := &file_latitude_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5617,7 @@ func (x *ReplicaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaPlace.ProtoReflect.Descriptor instead.
 func (*ReplicaPlace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReplicaPlace) GetNode() uint32 {
@@ -5228,7 +5667,7 @@ type ExplainKeyRequest struct {
 
 func (x *ExplainKeyRequest) Reset() {
 	*x = ExplainKeyRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5240,7 +5679,7 @@ func (x *ExplainKeyRequest) String() string {
 func (*ExplainKeyRequest) ProtoMessage() {}
 
 func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[63]
+	mi := &file_latitude_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5253,7 +5692,7 @@ func (x *ExplainKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyRequest.ProtoReflect.Descriptor instead.
 func (*ExplainKeyRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExplainKeyRequest) GetKeyspace() string {
@@ -5324,7 +5763,7 @@ type ExplainKeyReply struct {
 
 func (x *ExplainKeyReply) Reset() {
 	*x = ExplainKeyReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5336,7 +5775,7 @@ func (x *ExplainKeyReply) String() string {
 func (*ExplainKeyReply) ProtoMessage() {}
 
 func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[64]
+	mi := &file_latitude_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5349,7 +5788,7 @@ func (x *ExplainKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainKeyReply.ProtoReflect.Descriptor instead.
 func (*ExplainKeyReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ExplainKeyReply) GetRangeId() uint64 {
@@ -5416,7 +5855,7 @@ type LevelPrediction struct {
 
 func (x *LevelPrediction) Reset() {
 	*x = LevelPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5428,7 +5867,7 @@ func (x *LevelPrediction) String() string {
 func (*LevelPrediction) ProtoMessage() {}
 
 func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[65]
+	mi := &file_latitude_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5441,7 +5880,7 @@ func (x *LevelPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelPrediction.ProtoReflect.Descriptor instead.
 func (*LevelPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LevelPrediction) GetLevel() Level {
@@ -5497,7 +5936,7 @@ type RegionPrediction struct {
 
 func (x *RegionPrediction) Reset() {
 	*x = RegionPrediction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5509,7 +5948,7 @@ func (x *RegionPrediction) String() string {
 func (*RegionPrediction) ProtoMessage() {}
 
 func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[66]
+	mi := &file_latitude_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5522,7 +5961,7 @@ func (x *RegionPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPrediction.ProtoReflect.Descriptor instead.
 func (*RegionPrediction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RegionPrediction) GetRegion() string {
@@ -5576,7 +6015,7 @@ type SetRebalancerRequest struct {
 
 func (x *SetRebalancerRequest) Reset() {
 	*x = SetRebalancerRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5588,7 +6027,7 @@ func (x *SetRebalancerRequest) String() string {
 func (*SetRebalancerRequest) ProtoMessage() {}
 
 func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[67]
+	mi := &file_latitude_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5601,7 +6040,7 @@ func (x *SetRebalancerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerRequest.ProtoReflect.Descriptor instead.
 func (*SetRebalancerRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetRebalancerRequest) GetPaused() bool {
@@ -5619,7 +6058,7 @@ type SetRebalancerReply struct {
 
 func (x *SetRebalancerReply) Reset() {
 	*x = SetRebalancerReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5631,7 +6070,7 @@ func (x *SetRebalancerReply) String() string {
 func (*SetRebalancerReply) ProtoMessage() {}
 
 func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[68]
+	mi := &file_latitude_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5644,7 +6083,7 @@ func (x *SetRebalancerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRebalancerReply.ProtoReflect.Descriptor instead.
 func (*SetRebalancerReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 type SetNodeRequest struct {
@@ -5659,7 +6098,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5671,7 +6110,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[69]
+	mi := &file_latitude_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5684,7 +6123,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -5710,7 +6149,7 @@ type SetNodeReply struct {
 
 func (x *SetNodeReply) Reset() {
 	*x = SetNodeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5722,7 +6161,7 @@ func (x *SetNodeReply) String() string {
 func (*SetNodeReply) ProtoMessage() {}
 
 func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[70]
+	mi := &file_latitude_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5735,7 +6174,7 @@ func (x *SetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeReply.ProtoReflect.Descriptor instead.
 func (*SetNodeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetNodeReply) GetNode() *NodeStatus {
@@ -5762,14 +6201,16 @@ type AlterKeyspaceRequest struct {
 	// Whether nodes compress the keyspace's data that they send to other regions. Absent: unchanged.
 	Compress *bool `protobuf:"varint,19,opt,name=compress,proto3,oneof" json:"compress,omitempty"`
 	// As in CreateKeyspaceRequest. Absent: unchanged.
-	MaxSizeBytes  *uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3,oneof" json:"max_size_bytes,omitempty"`
+	MaxSizeBytes *uint64 `protobuf:"varint,21,opt,name=max_size_bytes,json=maxSizeBytes,proto3,oneof" json:"max_size_bytes,omitempty"`
+	// As in CreateKeyspaceRequest. Absent: unchanged. The call returns once all ranges have the setting.
+	KeepChangesMs *uint64 `protobuf:"varint,23,opt,name=keep_changes_ms,json=keepChangesMs,proto3,oneof" json:"keep_changes_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AlterKeyspaceRequest) Reset() {
 	*x = AlterKeyspaceRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5781,7 +6222,7 @@ func (x *AlterKeyspaceRequest) String() string {
 func (*AlterKeyspaceRequest) ProtoMessage() {}
 
 func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[71]
+	mi := &file_latitude_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5794,7 +6235,7 @@ func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AlterKeyspaceRequest) GetName() string {
@@ -5874,6 +6315,13 @@ func (x *AlterKeyspaceRequest) GetMaxSizeBytes() uint64 {
 	return 0
 }
 
+func (x *AlterKeyspaceRequest) GetKeepChangesMs() uint64 {
+	if x != nil && x.KeepChangesMs != nil {
+		return *x.KeepChangesMs
+	}
+	return 0
+}
+
 // Replicas by region. Empty means three spread voters, or no learners.
 type Placement struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5884,7 +6332,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5896,7 +6344,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[72]
+	mi := &file_latitude_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5909,7 +6357,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Placement) GetRegions() []*RegionReplicas {
@@ -5928,7 +6376,7 @@ type AlterKeyspaceReply struct {
 
 func (x *AlterKeyspaceReply) Reset() {
 	*x = AlterKeyspaceReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +6388,7 @@ func (x *AlterKeyspaceReply) String() string {
 func (*AlterKeyspaceReply) ProtoMessage() {}
 
 func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[73]
+	mi := &file_latitude_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6401,7 @@ func (x *AlterKeyspaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceReply.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AlterKeyspaceReply) GetKeyspace() *KeyspaceStatus {
@@ -5976,7 +6424,7 @@ type Home struct {
 
 func (x *Home) Reset() {
 	*x = Home{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5988,7 +6436,7 @@ func (x *Home) String() string {
 func (*Home) ProtoMessage() {}
 
 func (x *Home) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[74]
+	mi := &file_latitude_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6001,7 +6449,7 @@ func (x *Home) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Home.ProtoReflect.Descriptor instead.
 func (*Home) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Home) GetPrefix() []byte {
@@ -6037,7 +6485,7 @@ type SetHomeRequest struct {
 
 func (x *SetHomeRequest) Reset() {
 	*x = SetHomeRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6049,7 +6497,7 @@ func (x *SetHomeRequest) String() string {
 func (*SetHomeRequest) ProtoMessage() {}
 
 func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[75]
+	mi := &file_latitude_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6062,7 +6510,7 @@ func (x *SetHomeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeRequest.ProtoReflect.Descriptor instead.
 func (*SetHomeRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetHomeRequest) GetKeyspace() string {
@@ -6096,7 +6544,7 @@ type SetHomeReply struct {
 
 func (x *SetHomeReply) Reset() {
 	*x = SetHomeReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6108,7 +6556,7 @@ func (x *SetHomeReply) String() string {
 func (*SetHomeReply) ProtoMessage() {}
 
 func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[76]
+	mi := &file_latitude_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6121,7 +6569,7 @@ func (x *SetHomeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHomeReply.ProtoReflect.Descriptor instead.
 func (*SetHomeReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetHomeReply) GetChanged() bool {
@@ -6140,7 +6588,7 @@ type ListHomesRequest struct {
 
 func (x *ListHomesRequest) Reset() {
 	*x = ListHomesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6152,7 +6600,7 @@ func (x *ListHomesRequest) String() string {
 func (*ListHomesRequest) ProtoMessage() {}
 
 func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[77]
+	mi := &file_latitude_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6165,7 +6613,7 @@ func (x *ListHomesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesRequest.ProtoReflect.Descriptor instead.
 func (*ListHomesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListHomesRequest) GetKeyspace() string {
@@ -6185,7 +6633,7 @@ type ListHomesReply struct {
 
 func (x *ListHomesReply) Reset() {
 	*x = ListHomesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6197,7 +6645,7 @@ func (x *ListHomesReply) String() string {
 func (*ListHomesReply) ProtoMessage() {}
 
 func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[78]
+	mi := &file_latitude_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6210,7 +6658,7 @@ func (x *ListHomesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHomesReply.ProtoReflect.Descriptor instead.
 func (*ListHomesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListHomesReply) GetHomes() []*HomeStatus {
@@ -6233,7 +6681,7 @@ type HomeStatus struct {
 
 func (x *HomeStatus) Reset() {
 	*x = HomeStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6245,7 +6693,7 @@ func (x *HomeStatus) String() string {
 func (*HomeStatus) ProtoMessage() {}
 
 func (x *HomeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[79]
+	mi := &file_latitude_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6258,7 +6706,7 @@ func (x *HomeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HomeStatus.ProtoReflect.Descriptor instead.
 func (*HomeStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *HomeStatus) GetHome() *Home {
@@ -6293,7 +6741,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6305,7 +6753,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[80]
+	mi := &file_latitude_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6318,7 +6766,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *AuditRequest) GetRangeId() uint64 {
@@ -6350,7 +6798,7 @@ type AuditReply struct {
 
 func (x *AuditReply) Reset() {
 	*x = AuditReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6362,7 +6810,7 @@ func (x *AuditReply) String() string {
 func (*AuditReply) ProtoMessage() {}
 
 func (x *AuditReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[81]
+	mi := &file_latitude_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6823,7 @@ func (x *AuditReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditReply.ProtoReflect.Descriptor instead.
 func (*AuditReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AuditReply) GetRangeId() uint64 {
@@ -6444,7 +6892,7 @@ type ReplicaAudit struct {
 
 func (x *ReplicaAudit) Reset() {
 	*x = ReplicaAudit{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6904,7 @@ func (x *ReplicaAudit) String() string {
 func (*ReplicaAudit) ProtoMessage() {}
 
 func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[82]
+	mi := &file_latitude_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6917,7 @@ func (x *ReplicaAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaAudit.ProtoReflect.Descriptor instead.
 func (*ReplicaAudit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ReplicaAudit) GetNode() uint32 {
@@ -6556,7 +7004,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6568,7 +7016,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[83]
+	mi := &file_latitude_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6581,7 +7029,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *User) GetName() string {
@@ -6652,7 +7100,7 @@ type TokenExpiry struct {
 
 func (x *TokenExpiry) Reset() {
 	*x = TokenExpiry{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6664,7 +7112,7 @@ func (x *TokenExpiry) String() string {
 func (*TokenExpiry) ProtoMessage() {}
 
 func (x *TokenExpiry) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[84]
+	mi := &file_latitude_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6677,7 +7125,7 @@ func (x *TokenExpiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenExpiry.ProtoReflect.Descriptor instead.
 func (*TokenExpiry) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TokenExpiry) GetId() string {
@@ -6712,7 +7160,7 @@ type RoleGrant struct {
 
 func (x *RoleGrant) Reset() {
 	*x = RoleGrant{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6724,7 +7172,7 @@ func (x *RoleGrant) String() string {
 func (*RoleGrant) ProtoMessage() {}
 
 func (x *RoleGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[85]
+	mi := &file_latitude_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6737,7 +7185,7 @@ func (x *RoleGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleGrant.ProtoReflect.Descriptor instead.
 func (*RoleGrant) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RoleGrant) GetName() string {
@@ -6800,7 +7248,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +7260,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[86]
+	mi := &file_latitude_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +7273,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -6912,7 +7360,7 @@ type SetUserReply struct {
 
 func (x *SetUserReply) Reset() {
 	*x = SetUserReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6924,7 +7372,7 @@ func (x *SetUserReply) String() string {
 func (*SetUserReply) ProtoMessage() {}
 
 func (x *SetUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[87]
+	mi := &file_latitude_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6937,7 +7385,7 @@ func (x *SetUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserReply.ProtoReflect.Descriptor instead.
 func (*SetUserReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SetUserReply) GetUser() *User {
@@ -6974,7 +7422,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6986,7 +7434,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[88]
+	mi := &file_latitude_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6999,7 +7447,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SetRoleRequest) GetRole() *RoleGrant {
@@ -7031,7 +7479,7 @@ type SetRoleReply struct {
 
 func (x *SetRoleReply) Reset() {
 	*x = SetRoleReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7491,7 @@ func (x *SetRoleReply) String() string {
 func (*SetRoleReply) ProtoMessage() {}
 
 func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[89]
+	mi := &file_latitude_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7504,7 @@ func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleReply.ProtoReflect.Descriptor instead.
 func (*SetRoleReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type ListUsersRequest struct {
@@ -7067,7 +7515,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7079,7 +7527,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[90]
+	mi := &file_latitude_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7092,7 +7540,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 type ListUsersReply struct {
@@ -7105,7 +7553,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7117,7 +7565,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[91]
+	mi := &file_latitude_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7130,7 +7578,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -7159,7 +7607,7 @@ type ExportKeyspacesRequest struct {
 
 func (x *ExportKeyspacesRequest) Reset() {
 	*x = ExportKeyspacesRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7171,7 +7619,7 @@ func (x *ExportKeyspacesRequest) String() string {
 func (*ExportKeyspacesRequest) ProtoMessage() {}
 
 func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[92]
+	mi := &file_latitude_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7184,7 +7632,7 @@ func (x *ExportKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExportKeyspacesRequest) GetCheck() *CreateKeyspaceRequest {
@@ -7213,7 +7661,7 @@ type ExportKeyspacesReply struct {
 
 func (x *ExportKeyspacesReply) Reset() {
 	*x = ExportKeyspacesReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7225,7 +7673,7 @@ func (x *ExportKeyspacesReply) String() string {
 func (*ExportKeyspacesReply) ProtoMessage() {}
 
 func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[93]
+	mi := &file_latitude_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7238,7 +7686,7 @@ func (x *ExportKeyspacesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyspacesReply.ProtoReflect.Descriptor instead.
 func (*ExportKeyspacesReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ExportKeyspacesReply) GetKeyspaces() []*ExportedKeyspace {
@@ -7267,7 +7715,7 @@ type ExportedKeyspace struct {
 
 func (x *ExportedKeyspace) Reset() {
 	*x = ExportedKeyspace{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7279,7 +7727,7 @@ func (x *ExportedKeyspace) String() string {
 func (*ExportedKeyspace) ProtoMessage() {}
 
 func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[94]
+	mi := &file_latitude_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7292,7 +7740,7 @@ func (x *ExportedKeyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportedKeyspace.ProtoReflect.Descriptor instead.
 func (*ExportedKeyspace) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ExportedKeyspace) GetKeyspaceId() uint32 {
@@ -7317,7 +7765,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7329,7 +7777,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[95]
+	mi := &file_latitude_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7342,7 +7790,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 // Roles, and users with their credentials.
@@ -7356,7 +7804,7 @@ type Accounts struct {
 
 func (x *Accounts) Reset() {
 	*x = Accounts{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7816,7 @@ func (x *Accounts) String() string {
 func (*Accounts) ProtoMessage() {}
 
 func (x *Accounts) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[96]
+	mi := &file_latitude_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7829,7 @@ func (x *Accounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Accounts.ProtoReflect.Descriptor instead.
 func (*Accounts) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Accounts) GetRoles() []*RoleGrant {
@@ -7414,7 +7862,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7426,7 +7874,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[97]
+	mi := &file_latitude_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7439,7 +7887,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Account) GetUser() *User {
@@ -7482,7 +7930,7 @@ type ExpiringToken struct {
 
 func (x *ExpiringToken) Reset() {
 	*x = ExpiringToken{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7494,7 +7942,7 @@ func (x *ExpiringToken) String() string {
 func (*ExpiringToken) ProtoMessage() {}
 
 func (x *ExpiringToken) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[98]
+	mi := &file_latitude_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7507,7 +7955,7 @@ func (x *ExpiringToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringToken.ProtoReflect.Descriptor instead.
 func (*ExpiringToken) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ExpiringToken) GetHash() []byte {
@@ -7534,7 +7982,7 @@ type ImportUsersReply struct {
 
 func (x *ImportUsersReply) Reset() {
 	*x = ImportUsersReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7546,7 +7994,7 @@ func (x *ImportUsersReply) String() string {
 func (*ImportUsersReply) ProtoMessage() {}
 
 func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[99]
+	mi := &file_latitude_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7559,7 +8007,7 @@ func (x *ImportUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersReply.ProtoReflect.Descriptor instead.
 func (*ImportUsersReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ImportUsersReply) GetKept() []string {
@@ -7577,7 +8025,7 @@ type SurveyStoreRequest struct {
 
 func (x *SurveyStoreRequest) Reset() {
 	*x = SurveyStoreRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7589,7 +8037,7 @@ func (x *SurveyStoreRequest) String() string {
 func (*SurveyStoreRequest) ProtoMessage() {}
 
 func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[100]
+	mi := &file_latitude_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7602,7 +8050,7 @@ func (x *SurveyStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStoreRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 type SurveyStoreReply struct {
@@ -7615,7 +8063,7 @@ type SurveyStoreReply struct {
 
 func (x *SurveyStoreReply) Reset() {
 	*x = SurveyStoreReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7627,7 +8075,7 @@ func (x *SurveyStoreReply) String() string {
 func (*SurveyStoreReply) ProtoMessage() {}
 
 func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[101]
+	mi := &file_latitude_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7640,7 +8088,7 @@ func (x *SurveyStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStoreReply.ProtoReflect.Descriptor instead.
 func (*SurveyStoreReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SurveyStoreReply) GetSurvey() []byte {
@@ -7662,7 +8110,7 @@ type ApplyRecoveryRequest struct {
 
 func (x *ApplyRecoveryRequest) Reset() {
 	*x = ApplyRecoveryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7674,7 +8122,7 @@ func (x *ApplyRecoveryRequest) String() string {
 func (*ApplyRecoveryRequest) ProtoMessage() {}
 
 func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[102]
+	mi := &file_latitude_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7687,7 +8135,7 @@ func (x *ApplyRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ApplyRecoveryRequest) GetPlan() []byte {
@@ -7712,7 +8160,7 @@ type ApplyRecoveryReply struct {
 
 func (x *ApplyRecoveryReply) Reset() {
 	*x = ApplyRecoveryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7724,7 +8172,7 @@ func (x *ApplyRecoveryReply) String() string {
 func (*ApplyRecoveryReply) ProtoMessage() {}
 
 func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[103]
+	mi := &file_latitude_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7737,7 +8185,7 @@ func (x *ApplyRecoveryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRecoveryReply.ProtoReflect.Descriptor instead.
 func (*ApplyRecoveryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 type ListTransactionsRequest struct {
@@ -7748,7 +8196,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7760,7 +8208,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[104]
+	mi := &file_latitude_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7773,7 +8221,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 type ListTransactionsReply struct {
@@ -7788,7 +8236,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7800,7 +8248,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[105]
+	mi := &file_latitude_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7813,7 +8261,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*OpenTransaction {
@@ -7851,7 +8299,7 @@ type OpenTransaction struct {
 
 func (x *OpenTransaction) Reset() {
 	*x = OpenTransaction{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7863,7 +8311,7 @@ func (x *OpenTransaction) String() string {
 func (*OpenTransaction) ProtoMessage() {}
 
 func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[106]
+	mi := &file_latitude_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7876,7 +8324,7 @@ func (x *OpenTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenTransaction.ProtoReflect.Descriptor instead.
 func (*OpenTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *OpenTransaction) GetId() string {
@@ -7945,7 +8393,7 @@ type TransactionKey struct {
 
 func (x *TransactionKey) Reset() {
 	*x = TransactionKey{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7957,7 +8405,7 @@ func (x *TransactionKey) String() string {
 func (*TransactionKey) ProtoMessage() {}
 
 func (x *TransactionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[107]
+	mi := &file_latitude_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7970,7 +8418,7 @@ func (x *TransactionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionKey.ProtoReflect.Descriptor instead.
 func (*TransactionKey) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TransactionKey) GetKeyspace() string {
@@ -8019,7 +8467,7 @@ type AwaitedRange struct {
 
 func (x *AwaitedRange) Reset() {
 	*x = AwaitedRange{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8031,7 +8479,7 @@ func (x *AwaitedRange) String() string {
 func (*AwaitedRange) ProtoMessage() {}
 
 func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[108]
+	mi := &file_latitude_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8044,7 +8492,7 @@ func (x *AwaitedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitedRange.ProtoReflect.Descriptor instead.
 func (*AwaitedRange) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AwaitedRange) GetRangeId() uint64 {
@@ -8072,7 +8520,7 @@ type StoppedFold struct {
 
 func (x *StoppedFold) Reset() {
 	*x = StoppedFold{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8532,7 @@ func (x *StoppedFold) String() string {
 func (*StoppedFold) ProtoMessage() {}
 
 func (x *StoppedFold) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[109]
+	mi := &file_latitude_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8545,7 @@ func (x *StoppedFold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoppedFold.ProtoReflect.Descriptor instead.
 func (*StoppedFold) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *StoppedFold) GetRangeId() uint64 {
@@ -8128,7 +8576,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8140,7 +8588,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[110]
+	mi := &file_latitude_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8153,7 +8601,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListEventsRequest) GetAgeMaxMs() uint64 {
@@ -8188,7 +8636,7 @@ type ListEventsReply struct {
 
 func (x *ListEventsReply) Reset() {
 	*x = ListEventsReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8200,7 +8648,7 @@ func (x *ListEventsReply) String() string {
 func (*ListEventsReply) ProtoMessage() {}
 
 func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[111]
+	mi := &file_latitude_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8213,7 +8661,7 @@ func (x *ListEventsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsReply.ProtoReflect.Descriptor instead.
 func (*ListEventsReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListEventsReply) GetEvents() []*ClusterEvent {
@@ -8245,7 +8693,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8257,7 +8705,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[112]
+	mi := &file_latitude_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8270,7 +8718,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ClusterEvent) GetNode() uint32 {
@@ -8312,7 +8760,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8324,7 +8772,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[113]
+	mi := &file_latitude_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8337,7 +8785,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *MissingNode) GetNode() uint32 {
@@ -8364,7 +8812,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8376,7 +8824,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[114]
+	mi := &file_latitude_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8389,7 +8837,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *HistoryRequest) GetLatencies() bool {
@@ -8412,7 +8860,7 @@ type HistoryReply struct {
 
 func (x *HistoryReply) Reset() {
 	*x = HistoryReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8424,7 +8872,7 @@ func (x *HistoryReply) String() string {
 func (*HistoryReply) ProtoMessage() {}
 
 func (x *HistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[115]
+	mi := &file_latitude_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8437,7 +8885,7 @@ func (x *HistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryReply.ProtoReflect.Descriptor instead.
 func (*HistoryReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *HistoryReply) GetSamples() []*HistorySample {
@@ -8478,7 +8926,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8490,7 +8938,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[116]
+	mi := &file_latitude_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8503,7 +8951,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *HistorySample) GetFromUnixMs() uint64 {
@@ -8551,7 +8999,7 @@ type ErrorCount struct {
 
 func (x *ErrorCount) Reset() {
 	*x = ErrorCount{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8563,7 +9011,7 @@ func (x *ErrorCount) String() string {
 func (*ErrorCount) ProtoMessage() {}
 
 func (x *ErrorCount) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[117]
+	mi := &file_latitude_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8576,7 +9024,7 @@ func (x *ErrorCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorCount.ProtoReflect.Descriptor instead.
 func (*ErrorCount) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ErrorCount) GetReason() string {
@@ -8603,7 +9051,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8615,7 +9063,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[118]
+	mi := &file_latitude_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8628,7 +9076,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *DiagnoseRequest) GetNode() uint32 {
@@ -8652,7 +9100,7 @@ type DiagnoseReply struct {
 
 func (x *DiagnoseReply) Reset() {
 	*x = DiagnoseReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8664,7 +9112,7 @@ func (x *DiagnoseReply) String() string {
 func (*DiagnoseReply) ProtoMessage() {}
 
 func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[119]
+	mi := &file_latitude_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8677,7 +9125,7 @@ func (x *DiagnoseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseReply.ProtoReflect.Descriptor instead.
 func (*DiagnoseReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *DiagnoseReply) GetStatus() *StatusReply {
@@ -8720,7 +9168,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8732,7 +9180,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[120]
+	mi := &file_latitude_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8745,7 +9193,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ConfigureRequest) GetNode() uint32 {
@@ -8773,7 +9221,7 @@ type ConfigureReply struct {
 
 func (x *ConfigureReply) Reset() {
 	*x = ConfigureReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8785,7 +9233,7 @@ func (x *ConfigureReply) String() string {
 func (*ConfigureReply) ProtoMessage() {}
 
 func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[121]
+	mi := &file_latitude_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8798,7 +9246,7 @@ func (x *ConfigureReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureReply.ProtoReflect.Descriptor instead.
 func (*ConfigureReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ConfigureReply) GetNodes() []*NodeSettings {
@@ -8825,7 +9273,7 @@ type NodeSettings struct {
 
 func (x *NodeSettings) Reset() {
 	*x = NodeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8837,7 +9285,7 @@ func (x *NodeSettings) String() string {
 func (*NodeSettings) ProtoMessage() {}
 
 func (x *NodeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[122]
+	mi := &file_latitude_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8850,7 +9298,7 @@ func (x *NodeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSettings.ProtoReflect.Descriptor instead.
 func (*NodeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *NodeSettings) GetNode() uint32 {
@@ -8881,7 +9329,7 @@ type RuntimeSettings struct {
 
 func (x *RuntimeSettings) Reset() {
 	*x = RuntimeSettings{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8893,7 +9341,7 @@ func (x *RuntimeSettings) String() string {
 func (*RuntimeSettings) ProtoMessage() {}
 
 func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[123]
+	mi := &file_latitude_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8906,7 +9354,7 @@ func (x *RuntimeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSettings.ProtoReflect.Descriptor instead.
 func (*RuntimeSettings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RuntimeSettings) GetLogLevel() string {
@@ -8959,7 +9407,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8971,7 +9419,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[124]
+	mi := &file_latitude_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8984,7 +9432,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RecordBackupRequest) GetPlace() string {
@@ -9023,7 +9471,7 @@ type RecordBackupReply struct {
 
 func (x *RecordBackupReply) Reset() {
 	*x = RecordBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9035,7 +9483,7 @@ func (x *RecordBackupReply) String() string {
 func (*RecordBackupReply) ProtoMessage() {}
 
 func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[125]
+	mi := &file_latitude_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9048,7 +9496,7 @@ func (x *RecordBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupReply.ProtoReflect.Descriptor instead.
 func (*RecordBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 type ForgetBackupRequest struct {
@@ -9060,7 +9508,7 @@ type ForgetBackupRequest struct {
 
 func (x *ForgetBackupRequest) Reset() {
 	*x = ForgetBackupRequest{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9072,7 +9520,7 @@ func (x *ForgetBackupRequest) String() string {
 func (*ForgetBackupRequest) ProtoMessage() {}
 
 func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[126]
+	mi := &file_latitude_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9085,7 +9533,7 @@ func (x *ForgetBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetBackupRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ForgetBackupRequest) GetPlace() string {
@@ -9105,7 +9553,7 @@ type ForgetBackupReply struct {
 
 func (x *ForgetBackupReply) Reset() {
 	*x = ForgetBackupReply{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[127]
+	mi := &file_latitude_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9117,7 +9565,7 @@ func (x *ForgetBackupReply) String() string {
 func (*ForgetBackupReply) ProtoMessage() {}
 
 func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[127]
+	mi := &file_latitude_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9130,7 +9578,7 @@ func (x *ForgetBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetBackupReply.ProtoReflect.Descriptor instead.
 func (*ForgetBackupReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ForgetBackupReply) GetFound() bool {
@@ -9157,7 +9605,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[128]
+	mi := &file_latitude_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9169,7 +9617,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[128]
+	mi := &file_latitude_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9182,7 +9630,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *BackupStatus) GetPlace() string {
@@ -9230,15 +9678,17 @@ type ConsumerLag struct {
 	Running bool `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
 	// Whether its handler fails, or an error has stopped it.
 	Failing bool `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
-	// How much longer the cluster keeps the deletions that it needs.
-	HoldLeftMs    uint64 `protobuf:"varint,6,opt,name=hold_left_ms,json=holdLeftMs,proto3" json:"hold_left_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// How much longer the cluster keeps the deletions that it needs, or with `needs_old_changes` the changes.
+	HoldLeftMs uint64 `protobuf:"varint,6,opt,name=hold_left_ms,json=holdLeftMs,proto3" json:"hold_left_ms,omitempty"`
+	// Whether it gets every change, and lags by at least half of the time for which its keyspace keeps them.
+	NeedsOldChanges bool `protobuf:"varint,7,opt,name=needs_old_changes,json=needsOldChanges,proto3" json:"needs_old_changes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ConsumerLag) Reset() {
 	*x = ConsumerLag{}
-	mi := &file_latitude_v1_admin_proto_msgTypes[129]
+	mi := &file_latitude_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9250,7 +9700,7 @@ func (x *ConsumerLag) String() string {
 func (*ConsumerLag) ProtoMessage() {}
 
 func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_admin_proto_msgTypes[129]
+	mi := &file_latitude_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9263,7 +9713,7 @@ func (x *ConsumerLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerLag.ProtoReflect.Descriptor instead.
 func (*ConsumerLag) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ConsumerLag) GetName() string {
@@ -9306,6 +9756,13 @@ func (x *ConsumerLag) GetHoldLeftMs() uint64 {
 		return x.HoldLeftMs
 	}
 	return 0
+}
+
+func (x *ConsumerLag) GetNeedsOldChanges() bool {
+	if x != nil {
+		return x.NeedsOldChanges
+	}
+	return false
 }
 
 var File_latitude_v1_admin_proto protoreflect.FileDescriptor
@@ -9495,7 +9952,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\alearner\x18\x03 \x01(\bR\alearner\"D\n" +
 	"\x0eRegionReplicas\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\"\xb9\x05\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"\xe1\x05\n" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x16.latitude.v1.ValueTypeR\x04type\x12\x16\n" +
@@ -9514,14 +9971,15 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0fkeep_deletes_ms\x18\x0e \x01(\x04R\rkeepDeletesMs\x12\x1f\n" +
 	"\bcompress\x18\x13 \x01(\bH\x01R\bcompress\x88\x01\x01\x12'\n" +
 	"\x05homes\x18\x14 \x03(\v2\x11.latitude.v1.HomeR\x05homes\x12$\n" +
-	"\x0emax_size_bytes\x18\x15 \x01(\x04R\fmaxSizeBytesB\x11\n" +
+	"\x0emax_size_bytes\x18\x15 \x01(\x04R\fmaxSizeBytes\x12&\n" +
+	"\x0fkeep_changes_ms\x18\x17 \x01(\x04R\rkeepChangesMsB\x11\n" +
 	"\x0f_follow_readersB\v\n" +
 	"\t_compress\"N\n" +
 	"\x13CreateKeyspaceReply\x127\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x1b.latitude.v1.KeyspaceStatusR\bkeyspace\"\x16\n" +
 	"\x14ListKeyspacesRequest\"O\n" +
 	"\x12ListKeyspacesReply\x129\n" +
-	"\tkeyspaces\x18\x01 \x03(\v2\x1b.latitude.v1.KeyspaceStatusR\tkeyspaces\"\xaa\x05\n" +
+	"\tkeyspaces\x18\x01 \x03(\v2\x1b.latitude.v1.KeyspaceStatusR\tkeyspaces\"\xd2\x05\n" +
 	"\x0eKeyspaceStatus\x12\x1f\n" +
 	"\vkeyspace_id\x18\x01 \x01(\rR\n" +
 	"keyspaceId\x12\x12\n" +
@@ -9542,7 +10000,8 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\bcompress\x18\x13 \x01(\bH\x00R\bcompress\x88\x01\x01\x12$\n" +
 	"\x0emax_size_bytes\x18\x15 \x01(\x04R\fmaxSizeBytes\x12\"\n" +
 	"\n" +
-	"size_bytes\x18\x16 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01B\v\n" +
+	"size_bytes\x18\x16 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01\x12&\n" +
+	"\x0fkeep_changes_ms\x18\x17 \x01(\x04R\rkeepChangesMsB\v\n" +
 	"\t_compressB\r\n" +
 	"\v_size_bytes\")\n" +
 	"\x13DropKeyspaceRequest\x12\x12\n" +
@@ -9590,7 +10049,39 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0fSplitRangeReply\x12\"\n" +
 	"\rleft_range_id\x18\x01 \x01(\x04R\vleftRangeId\x12$\n" +
 	"\x0eright_range_id\x18\x02 \x01(\x04R\frightRangeId\x12\x18\n" +
-	"\acreated\x18\x03 \x01(\bR\acreated\"b\n" +
+	"\acreated\x18\x03 \x01(\bR\acreated\"d\n" +
+	"\x12MergeRangesRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x19\n" +
+	"\brange_id\x18\x02 \x01(\x04R\arangeId\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xc2\x01\n" +
+	"\x10MergeRangesReply\x12\x16\n" +
+	"\x06merged\x18\x01 \x01(\rR\x06merged\x12\x16\n" +
+	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12\x19\n" +
+	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x19\n" +
+	"\bhas_more\x18\x04 \x01(\bR\ahasMore\x12\x1b\n" +
+	"\twaits_for\x18\x05 \x01(\tR\bwaitsFor\x12+\n" +
+	"\x04kept\x18\x06 \x03(\v2\x17.latitude.v1.KeptBoundsR\x04kept\"<\n" +
+	"\n" +
+	"KeptBounds\x12\x16\n" +
+	"\x06bounds\x18\x01 \x01(\rR\x06bounds\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"K\n" +
+	"\fPurgeRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1f\n" +
+	"\vstatus_only\x18\x02 \x01(\bR\n" +
+	"statusOnly\"\x8b\x01\n" +
+	"\n" +
+	"PurgeReply\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
+	"\x04step\x18\x02 \x01(\rR\x04step\x12\x1b\n" +
+	"\twaits_for\x18\x03 \x03(\tR\bwaitsFor\x124\n" +
+	"\bfinished\x18\x04 \x01(\v2\x18.latitude.v1.PurgeResultR\bfinished\"\xbe\x01\n" +
+	"\vPurgeResult\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12$\n" +
+	"\x0ecalled_unix_ms\x18\x02 \x01(\x04R\fcalledUnixMs\x12\x1a\n" +
+	"\bkeyspace\x18\x03 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\x06stores\x18\x04 \x01(\rR\x06stores\x12\x18\n" +
+	"\aremains\x18\x05 \x03(\tR\aremains\x12#\n" +
+	"\rremoved_nodes\x18\x06 \x03(\rR\fremovedNodes\"b\n" +
 	"\vPlanRequest\x12/\n" +
 	"\x04join\x18\x01 \x03(\v2\x1b.latitude.v1.RegionReplicasR\x04join\x12\"\n" +
 	"\fdecommission\x18\x02 \x03(\rR\fdecommission\"\xbd\x01\n" +
@@ -9746,7 +10237,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12.\n" +
 	"\x06wanted\x18\x02 \x01(\x0e2\x16.latitude.v1.NodeStateR\x06wanted\";\n" +
 	"\fSetNodeReply\x12+\n" +
-	"\x04node\x18\x01 \x01(\v2\x17.latitude.v1.NodeStatusR\x04node\"\xcc\x04\n" +
+	"\x04node\x18\x01 \x01(\v2\x17.latitude.v1.NodeStatusR\x04node\"\x8d\x05\n" +
 	"\x14AlterKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x05place\x18\x02 \x01(\v2\x16.latitude.v1.PlacementH\x00R\x05place\x88\x01\x01\x127\n" +
@@ -9758,14 +10249,16 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0edefault_ttl_ms\x18\f \x01(\x04H\x03R\fdefaultTtlMs\x88\x01\x01\x12+\n" +
 	"\x0fkeep_deletes_ms\x18\r \x01(\x04H\x04R\rkeepDeletesMs\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x13 \x01(\bH\x05R\bcompress\x88\x01\x01\x12)\n" +
-	"\x0emax_size_bytes\x18\x15 \x01(\x04H\x06R\fmaxSizeBytes\x88\x01\x01B\b\n" +
+	"\x0emax_size_bytes\x18\x15 \x01(\x04H\x06R\fmaxSizeBytes\x88\x01\x01\x12+\n" +
+	"\x0fkeep_changes_ms\x18\x17 \x01(\x04H\aR\rkeepChangesMs\x88\x01\x01B\b\n" +
 	"\x06_placeB\v\n" +
 	"\t_learnersB\x11\n" +
 	"\x0f_follow_readersB\x11\n" +
 	"\x0f_default_ttl_msB\x12\n" +
 	"\x10_keep_deletes_msB\v\n" +
 	"\t_compressB\x11\n" +
-	"\x0f_max_size_bytes\"B\n" +
+	"\x0f_max_size_bytesB\x12\n" +
+	"\x10_keep_changes_ms\"B\n" +
 	"\tPlacement\x125\n" +
 	"\aregions\x18\x01 \x03(\v2\x1b.latitude.v1.RegionReplicasR\aregions\"M\n" +
 	"\x12AlterKeyspaceReply\x127\n" +
@@ -10007,7 +10500,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x06age_ms\x18\x03 \x01(\x04R\x05ageMs\x12\x18\n" +
 	"\aoverdue\x18\x04 \x01(\bR\aoverdue\x12 \n" +
 	"\fhold_left_ms\x18\x05 \x01(\x04R\n" +
-	"holdLeftMs\"\xaa\x01\n" +
+	"holdLeftMs\"\xd6\x01\n" +
 	"\vConsumerLag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x15\n" +
@@ -10015,7 +10508,8 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\arunning\x18\x04 \x01(\bR\arunning\x12\x18\n" +
 	"\afailing\x18\x05 \x01(\bR\afailing\x12 \n" +
 	"\fhold_left_ms\x18\x06 \x01(\x04R\n" +
-	"holdLeftMs*g\n" +
+	"holdLeftMs\x12*\n" +
+	"\x11needs_old_changes\x18\a \x01(\bR\x0fneedsOldChanges*g\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rNODE_STATE_UP\x10\x01\x12\x16\n" +
@@ -10064,7 +10558,7 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x19AUDIT_VERDICT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13AUDIT_VERDICT_EQUAL\x10\x01\x12\x1c\n" +
 	"\x18AUDIT_VERDICT_INCOMPLETE\x10\x02\x12\x19\n" +
-	"\x15AUDIT_VERDICT_DIFFERS\x10\x032\x98\x18\n" +
+	"\x15AUDIT_VERDICT_DIFFERS\x10\x032\xa4\x19\n" +
 	"\x05Admin\x128\n" +
 	"\x04Init\x12\x18.latitude.v1.InitRequest\x1a\x16.latitude.v1.InitReply\x12>\n" +
 	"\x06Status\x12\x1a.latitude.v1.StatusRequest\x1a\x18.latitude.v1.StatusReply\x12G\n" +
@@ -10085,7 +10579,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"CancelMove\x12\x1e.latitude.v1.CancelMoveRequest\x1a\x1c.latitude.v1.CancelMoveReply\x12J\n" +
 	"\n" +
-	"SplitRange\x12\x1e.latitude.v1.SplitRangeRequest\x1a\x1c.latitude.v1.SplitRangeReply\x128\n" +
+	"SplitRange\x12\x1e.latitude.v1.SplitRangeRequest\x1a\x1c.latitude.v1.SplitRangeReply\x12M\n" +
+	"\vMergeRanges\x12\x1f.latitude.v1.MergeRangesRequest\x1a\x1d.latitude.v1.MergeRangesReply\x12;\n" +
+	"\x05Purge\x12\x19.latitude.v1.PurgeRequest\x1a\x17.latitude.v1.PurgeReply\x128\n" +
 	"\x04Plan\x12\x18.latitude.v1.PlanRequest\x1a\x16.latitude.v1.PlanReply\x128\n" +
 	"\x04Load\x12\x18.latitude.v1.LoadRequest\x1a\x16.latitude.v1.LoadReply\x12P\n" +
 	"\fExplainRange\x12 .latitude.v1.ExplainRangeRequest\x1a\x1e.latitude.v1.ExplainRangeReply\x12J\n" +
@@ -10112,7 +10608,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\bDiagnose\x12\x1c.latitude.v1.DiagnoseRequest\x1a\x1a.latitude.v1.DiagnoseReply\x12G\n" +
 	"\tConfigure\x12\x1d.latitude.v1.ConfigureRequest\x1a\x1b.latitude.v1.ConfigureReply\x12M\n" +
 	"\vSurveyStore\x12\x1f.latitude.v1.SurveyStoreRequest\x1a\x1d.latitude.v1.SurveyStoreReply\x12S\n" +
-	"\rApplyRecovery\x12!.latitude.v1.ApplyRecoveryRequest\x1a\x1f.latitude.v1.ApplyRecoveryReplyb\x06proto3"
+	"\rApplyRecovery\x12!.latitude.v1.ApplyRecoveryRequest\x1a\x1f.latitude.v1.ApplyRecoveryReplyB\x1b\n" +
+	"\vlatitude.v1B\n" +
+	"AdminProtoP\x01b\x06proto3"
 
 var (
 	file_latitude_v1_admin_proto_rawDescOnce sync.Once
@@ -10127,7 +10625,7 @@ func file_latitude_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
+var file_latitude_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
 var file_latitude_v1_admin_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: latitude.v1.NodeState
 	(HeldBack)(0),                   // 1: latitude.v1.HeldBack
@@ -10181,103 +10679,109 @@ var file_latitude_v1_admin_proto_goTypes = []any{
 	(*CancelMoveReply)(nil),         // 49: latitude.v1.CancelMoveReply
 	(*SplitRangeRequest)(nil),       // 50: latitude.v1.SplitRangeRequest
 	(*SplitRangeReply)(nil),         // 51: latitude.v1.SplitRangeReply
-	(*PlanRequest)(nil),             // 52: latitude.v1.PlanRequest
-	(*PlanReply)(nil),               // 53: latitude.v1.PlanReply
-	(*NewNode)(nil),                 // 54: latitude.v1.NewNode
-	(*PlannedMove)(nil),             // 55: latitude.v1.PlannedMove
-	(*BlockedMove)(nil),             // 56: latitude.v1.BlockedMove
-	(*LoadRequest)(nil),             // 57: latitude.v1.LoadRequest
-	(*LoadReply)(nil),               // 58: latitude.v1.LoadReply
-	(*KeyspaceLoad)(nil),            // 59: latitude.v1.KeyspaceLoad
-	(*RoundTrip)(nil),               // 60: latitude.v1.RoundTrip
-	(*Rates)(nil),                   // 61: latitude.v1.Rates
-	(*NodeLoad)(nil),                // 62: latitude.v1.NodeLoad
-	(*Latencies)(nil),               // 63: latitude.v1.Latencies
-	(*RegionLoad)(nil),              // 64: latitude.v1.RegionLoad
-	(*RangeLoad)(nil),               // 65: latitude.v1.RangeLoad
-	(*HotKey)(nil),                  // 66: latitude.v1.HotKey
-	(*FinishUpgradeRequest)(nil),    // 67: latitude.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),      // 68: latitude.v1.FinishUpgradeReply
-	(*ExplainRangeRequest)(nil),     // 69: latitude.v1.ExplainRangeRequest
-	(*ExplainRangeReply)(nil),       // 70: latitude.v1.ExplainRangeReply
-	(*ReplicaPlace)(nil),            // 71: latitude.v1.ReplicaPlace
-	(*ExplainKeyRequest)(nil),       // 72: latitude.v1.ExplainKeyRequest
-	(*ExplainKeyReply)(nil),         // 73: latitude.v1.ExplainKeyReply
-	(*LevelPrediction)(nil),         // 74: latitude.v1.LevelPrediction
-	(*RegionPrediction)(nil),        // 75: latitude.v1.RegionPrediction
-	(*SetRebalancerRequest)(nil),    // 76: latitude.v1.SetRebalancerRequest
-	(*SetRebalancerReply)(nil),      // 77: latitude.v1.SetRebalancerReply
-	(*SetNodeRequest)(nil),          // 78: latitude.v1.SetNodeRequest
-	(*SetNodeReply)(nil),            // 79: latitude.v1.SetNodeReply
-	(*AlterKeyspaceRequest)(nil),    // 80: latitude.v1.AlterKeyspaceRequest
-	(*Placement)(nil),               // 81: latitude.v1.Placement
-	(*AlterKeyspaceReply)(nil),      // 82: latitude.v1.AlterKeyspaceReply
-	(*Home)(nil),                    // 83: latitude.v1.Home
-	(*SetHomeRequest)(nil),          // 84: latitude.v1.SetHomeRequest
-	(*SetHomeReply)(nil),            // 85: latitude.v1.SetHomeReply
-	(*ListHomesRequest)(nil),        // 86: latitude.v1.ListHomesRequest
-	(*ListHomesReply)(nil),          // 87: latitude.v1.ListHomesReply
-	(*HomeStatus)(nil),              // 88: latitude.v1.HomeStatus
-	(*AuditRequest)(nil),            // 89: latitude.v1.AuditRequest
-	(*AuditReply)(nil),              // 90: latitude.v1.AuditReply
-	(*ReplicaAudit)(nil),            // 91: latitude.v1.ReplicaAudit
-	(*User)(nil),                    // 92: latitude.v1.User
-	(*TokenExpiry)(nil),             // 93: latitude.v1.TokenExpiry
-	(*RoleGrant)(nil),               // 94: latitude.v1.RoleGrant
-	(*SetUserRequest)(nil),          // 95: latitude.v1.SetUserRequest
-	(*SetUserReply)(nil),            // 96: latitude.v1.SetUserReply
-	(*SetRoleRequest)(nil),          // 97: latitude.v1.SetRoleRequest
-	(*SetRoleReply)(nil),            // 98: latitude.v1.SetRoleReply
-	(*ListUsersRequest)(nil),        // 99: latitude.v1.ListUsersRequest
-	(*ListUsersReply)(nil),          // 100: latitude.v1.ListUsersReply
-	(*ExportKeyspacesRequest)(nil),  // 101: latitude.v1.ExportKeyspacesRequest
-	(*ExportKeyspacesReply)(nil),    // 102: latitude.v1.ExportKeyspacesReply
-	(*ExportedKeyspace)(nil),        // 103: latitude.v1.ExportedKeyspace
-	(*ExportUsersRequest)(nil),      // 104: latitude.v1.ExportUsersRequest
-	(*Accounts)(nil),                // 105: latitude.v1.Accounts
-	(*Account)(nil),                 // 106: latitude.v1.Account
-	(*ExpiringToken)(nil),           // 107: latitude.v1.ExpiringToken
-	(*ImportUsersReply)(nil),        // 108: latitude.v1.ImportUsersReply
-	(*SurveyStoreRequest)(nil),      // 109: latitude.v1.SurveyStoreRequest
-	(*SurveyStoreReply)(nil),        // 110: latitude.v1.SurveyStoreReply
-	(*ApplyRecoveryRequest)(nil),    // 111: latitude.v1.ApplyRecoveryRequest
-	(*ApplyRecoveryReply)(nil),      // 112: latitude.v1.ApplyRecoveryReply
-	(*ListTransactionsRequest)(nil), // 113: latitude.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),   // 114: latitude.v1.ListTransactionsReply
-	(*OpenTransaction)(nil),         // 115: latitude.v1.OpenTransaction
-	(*TransactionKey)(nil),          // 116: latitude.v1.TransactionKey
-	(*AwaitedRange)(nil),            // 117: latitude.v1.AwaitedRange
-	(*StoppedFold)(nil),             // 118: latitude.v1.StoppedFold
-	(*ListEventsRequest)(nil),       // 119: latitude.v1.ListEventsRequest
-	(*ListEventsReply)(nil),         // 120: latitude.v1.ListEventsReply
-	(*ClusterEvent)(nil),            // 121: latitude.v1.ClusterEvent
-	(*MissingNode)(nil),             // 122: latitude.v1.MissingNode
-	(*HistoryRequest)(nil),          // 123: latitude.v1.HistoryRequest
-	(*HistoryReply)(nil),            // 124: latitude.v1.HistoryReply
-	(*HistorySample)(nil),           // 125: latitude.v1.HistorySample
-	(*ErrorCount)(nil),              // 126: latitude.v1.ErrorCount
-	(*DiagnoseRequest)(nil),         // 127: latitude.v1.DiagnoseRequest
-	(*DiagnoseReply)(nil),           // 128: latitude.v1.DiagnoseReply
-	(*ConfigureRequest)(nil),        // 129: latitude.v1.ConfigureRequest
-	(*ConfigureReply)(nil),          // 130: latitude.v1.ConfigureReply
-	(*NodeSettings)(nil),            // 131: latitude.v1.NodeSettings
-	(*RuntimeSettings)(nil),         // 132: latitude.v1.RuntimeSettings
-	(*RecordBackupRequest)(nil),     // 133: latitude.v1.RecordBackupRequest
-	(*RecordBackupReply)(nil),       // 134: latitude.v1.RecordBackupReply
-	(*ForgetBackupRequest)(nil),     // 135: latitude.v1.ForgetBackupRequest
-	(*ForgetBackupReply)(nil),       // 136: latitude.v1.ForgetBackupReply
-	(*BackupStatus)(nil),            // 137: latitude.v1.BackupStatus
-	(*ConsumerLag)(nil),             // 138: latitude.v1.ConsumerLag
-	(Level)(0),                      // 139: latitude.v1.Level
-	(Role)(0),                       // 140: latitude.v1.Role
-	(*Rate)(nil),                    // 141: latitude.v1.Rate
+	(*MergeRangesRequest)(nil),      // 52: latitude.v1.MergeRangesRequest
+	(*MergeRangesReply)(nil),        // 53: latitude.v1.MergeRangesReply
+	(*KeptBounds)(nil),              // 54: latitude.v1.KeptBounds
+	(*PurgeRequest)(nil),            // 55: latitude.v1.PurgeRequest
+	(*PurgeReply)(nil),              // 56: latitude.v1.PurgeReply
+	(*PurgeResult)(nil),             // 57: latitude.v1.PurgeResult
+	(*PlanRequest)(nil),             // 58: latitude.v1.PlanRequest
+	(*PlanReply)(nil),               // 59: latitude.v1.PlanReply
+	(*NewNode)(nil),                 // 60: latitude.v1.NewNode
+	(*PlannedMove)(nil),             // 61: latitude.v1.PlannedMove
+	(*BlockedMove)(nil),             // 62: latitude.v1.BlockedMove
+	(*LoadRequest)(nil),             // 63: latitude.v1.LoadRequest
+	(*LoadReply)(nil),               // 64: latitude.v1.LoadReply
+	(*KeyspaceLoad)(nil),            // 65: latitude.v1.KeyspaceLoad
+	(*RoundTrip)(nil),               // 66: latitude.v1.RoundTrip
+	(*Rates)(nil),                   // 67: latitude.v1.Rates
+	(*NodeLoad)(nil),                // 68: latitude.v1.NodeLoad
+	(*Latencies)(nil),               // 69: latitude.v1.Latencies
+	(*RegionLoad)(nil),              // 70: latitude.v1.RegionLoad
+	(*RangeLoad)(nil),               // 71: latitude.v1.RangeLoad
+	(*HotKey)(nil),                  // 72: latitude.v1.HotKey
+	(*FinishUpgradeRequest)(nil),    // 73: latitude.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),      // 74: latitude.v1.FinishUpgradeReply
+	(*ExplainRangeRequest)(nil),     // 75: latitude.v1.ExplainRangeRequest
+	(*ExplainRangeReply)(nil),       // 76: latitude.v1.ExplainRangeReply
+	(*ReplicaPlace)(nil),            // 77: latitude.v1.ReplicaPlace
+	(*ExplainKeyRequest)(nil),       // 78: latitude.v1.ExplainKeyRequest
+	(*ExplainKeyReply)(nil),         // 79: latitude.v1.ExplainKeyReply
+	(*LevelPrediction)(nil),         // 80: latitude.v1.LevelPrediction
+	(*RegionPrediction)(nil),        // 81: latitude.v1.RegionPrediction
+	(*SetRebalancerRequest)(nil),    // 82: latitude.v1.SetRebalancerRequest
+	(*SetRebalancerReply)(nil),      // 83: latitude.v1.SetRebalancerReply
+	(*SetNodeRequest)(nil),          // 84: latitude.v1.SetNodeRequest
+	(*SetNodeReply)(nil),            // 85: latitude.v1.SetNodeReply
+	(*AlterKeyspaceRequest)(nil),    // 86: latitude.v1.AlterKeyspaceRequest
+	(*Placement)(nil),               // 87: latitude.v1.Placement
+	(*AlterKeyspaceReply)(nil),      // 88: latitude.v1.AlterKeyspaceReply
+	(*Home)(nil),                    // 89: latitude.v1.Home
+	(*SetHomeRequest)(nil),          // 90: latitude.v1.SetHomeRequest
+	(*SetHomeReply)(nil),            // 91: latitude.v1.SetHomeReply
+	(*ListHomesRequest)(nil),        // 92: latitude.v1.ListHomesRequest
+	(*ListHomesReply)(nil),          // 93: latitude.v1.ListHomesReply
+	(*HomeStatus)(nil),              // 94: latitude.v1.HomeStatus
+	(*AuditRequest)(nil),            // 95: latitude.v1.AuditRequest
+	(*AuditReply)(nil),              // 96: latitude.v1.AuditReply
+	(*ReplicaAudit)(nil),            // 97: latitude.v1.ReplicaAudit
+	(*User)(nil),                    // 98: latitude.v1.User
+	(*TokenExpiry)(nil),             // 99: latitude.v1.TokenExpiry
+	(*RoleGrant)(nil),               // 100: latitude.v1.RoleGrant
+	(*SetUserRequest)(nil),          // 101: latitude.v1.SetUserRequest
+	(*SetUserReply)(nil),            // 102: latitude.v1.SetUserReply
+	(*SetRoleRequest)(nil),          // 103: latitude.v1.SetRoleRequest
+	(*SetRoleReply)(nil),            // 104: latitude.v1.SetRoleReply
+	(*ListUsersRequest)(nil),        // 105: latitude.v1.ListUsersRequest
+	(*ListUsersReply)(nil),          // 106: latitude.v1.ListUsersReply
+	(*ExportKeyspacesRequest)(nil),  // 107: latitude.v1.ExportKeyspacesRequest
+	(*ExportKeyspacesReply)(nil),    // 108: latitude.v1.ExportKeyspacesReply
+	(*ExportedKeyspace)(nil),        // 109: latitude.v1.ExportedKeyspace
+	(*ExportUsersRequest)(nil),      // 110: latitude.v1.ExportUsersRequest
+	(*Accounts)(nil),                // 111: latitude.v1.Accounts
+	(*Account)(nil),                 // 112: latitude.v1.Account
+	(*ExpiringToken)(nil),           // 113: latitude.v1.ExpiringToken
+	(*ImportUsersReply)(nil),        // 114: latitude.v1.ImportUsersReply
+	(*SurveyStoreRequest)(nil),      // 115: latitude.v1.SurveyStoreRequest
+	(*SurveyStoreReply)(nil),        // 116: latitude.v1.SurveyStoreReply
+	(*ApplyRecoveryRequest)(nil),    // 117: latitude.v1.ApplyRecoveryRequest
+	(*ApplyRecoveryReply)(nil),      // 118: latitude.v1.ApplyRecoveryReply
+	(*ListTransactionsRequest)(nil), // 119: latitude.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),   // 120: latitude.v1.ListTransactionsReply
+	(*OpenTransaction)(nil),         // 121: latitude.v1.OpenTransaction
+	(*TransactionKey)(nil),          // 122: latitude.v1.TransactionKey
+	(*AwaitedRange)(nil),            // 123: latitude.v1.AwaitedRange
+	(*StoppedFold)(nil),             // 124: latitude.v1.StoppedFold
+	(*ListEventsRequest)(nil),       // 125: latitude.v1.ListEventsRequest
+	(*ListEventsReply)(nil),         // 126: latitude.v1.ListEventsReply
+	(*ClusterEvent)(nil),            // 127: latitude.v1.ClusterEvent
+	(*MissingNode)(nil),             // 128: latitude.v1.MissingNode
+	(*HistoryRequest)(nil),          // 129: latitude.v1.HistoryRequest
+	(*HistoryReply)(nil),            // 130: latitude.v1.HistoryReply
+	(*HistorySample)(nil),           // 131: latitude.v1.HistorySample
+	(*ErrorCount)(nil),              // 132: latitude.v1.ErrorCount
+	(*DiagnoseRequest)(nil),         // 133: latitude.v1.DiagnoseRequest
+	(*DiagnoseReply)(nil),           // 134: latitude.v1.DiagnoseReply
+	(*ConfigureRequest)(nil),        // 135: latitude.v1.ConfigureRequest
+	(*ConfigureReply)(nil),          // 136: latitude.v1.ConfigureReply
+	(*NodeSettings)(nil),            // 137: latitude.v1.NodeSettings
+	(*RuntimeSettings)(nil),         // 138: latitude.v1.RuntimeSettings
+	(*RecordBackupRequest)(nil),     // 139: latitude.v1.RecordBackupRequest
+	(*RecordBackupReply)(nil),       // 140: latitude.v1.RecordBackupReply
+	(*ForgetBackupRequest)(nil),     // 141: latitude.v1.ForgetBackupRequest
+	(*ForgetBackupReply)(nil),       // 142: latitude.v1.ForgetBackupReply
+	(*BackupStatus)(nil),            // 143: latitude.v1.BackupStatus
+	(*ConsumerLag)(nil),             // 144: latitude.v1.ConsumerLag
+	(Level)(0),                      // 145: latitude.v1.Level
+	(Role)(0),                       // 146: latitude.v1.Role
+	(*Rate)(nil),                    // 147: latitude.v1.Rate
 }
 var file_latitude_v1_admin_proto_depIdxs = []int32{
 	20,  // 0: latitude.v1.InitReply.nodes:type_name -> latitude.v1.NodeStatus
 	20,  // 1: latitude.v1.StatusReply.nodes:type_name -> latitude.v1.NodeStatus
 	13,  // 2: latitude.v1.StatusReply.health:type_name -> latitude.v1.ClusterHealth
-	137, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
-	138, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
+	143, // 3: latitude.v1.StatusReply.backups:type_name -> latitude.v1.BackupStatus
+	144, // 4: latitude.v1.StatusReply.consumers:type_name -> latitude.v1.ConsumerLag
 	17,  // 5: latitude.v1.ClusterHealth.needed:type_name -> latitude.v1.NeededNode
 	16,  // 6: latitude.v1.ClusterHealth.shedding:type_name -> latitude.v1.Shedding
 	15,  // 7: latitude.v1.ClusterHealth.snapshots:type_name -> latitude.v1.SnapshotStatus
@@ -10295,179 +10799,185 @@ var file_latitude_v1_admin_proto_depIdxs = []int32{
 	32,  // 19: latitude.v1.RangeStatus.replicas:type_name -> latitude.v1.ReplicaStatus
 	3,   // 20: latitude.v1.CreateKeyspaceRequest.type:type_name -> latitude.v1.ValueType
 	33,  // 21: latitude.v1.CreateKeyspaceRequest.place:type_name -> latitude.v1.RegionReplicas
-	139, // 22: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	145, // 22: latitude.v1.CreateKeyspaceRequest.default_level:type_name -> latitude.v1.Level
 	33,  // 23: latitude.v1.CreateKeyspaceRequest.learners:type_name -> latitude.v1.RegionReplicas
-	83,  // 24: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
+	89,  // 24: latitude.v1.CreateKeyspaceRequest.homes:type_name -> latitude.v1.Home
 	38,  // 25: latitude.v1.CreateKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
 	38,  // 26: latitude.v1.ListKeyspacesReply.keyspaces:type_name -> latitude.v1.KeyspaceStatus
 	3,   // 27: latitude.v1.KeyspaceStatus.type:type_name -> latitude.v1.ValueType
 	33,  // 28: latitude.v1.KeyspaceStatus.place:type_name -> latitude.v1.RegionReplicas
-	139, // 29: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
+	145, // 29: latitude.v1.KeyspaceStatus.default_level:type_name -> latitude.v1.Level
 	33,  // 30: latitude.v1.KeyspaceStatus.learners:type_name -> latitude.v1.RegionReplicas
 	47,  // 31: latitude.v1.ListMovesReply.moves:type_name -> latitude.v1.MoveStatus
 	4,   // 32: latitude.v1.MoveStatus.state:type_name -> latitude.v1.MoveState
-	33,  // 33: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
-	55,  // 34: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
-	56,  // 35: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
-	54,  // 36: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
-	62,  // 37: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
-	64,  // 38: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
-	65,  // 39: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
-	66,  // 40: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
-	60,  // 41: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
-	59,  // 42: latitude.v1.LoadReply.keyspaces:type_name -> latitude.v1.KeyspaceLoad
-	61,  // 43: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
-	61,  // 44: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
-	63,  // 45: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
-	139, // 46: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
-	61,  // 47: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
-	64,  // 48: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
-	5,   // 49: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
-	65,  // 50: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
-	71,  // 51: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	81,  // 52: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
-	81,  // 53: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
-	71,  // 54: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
-	74,  // 55: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
-	60,  // 56: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
-	139, // 57: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
-	75,  // 58: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
-	0,   // 59: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
-	20,  // 60: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
-	81,  // 61: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
-	81,  // 62: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
-	139, // 63: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
-	33,  // 64: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
-	38,  // 65: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
-	6,   // 66: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
-	83,  // 67: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
-	88,  // 68: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
-	83,  // 69: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
-	91,  // 70: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
-	7,   // 71: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
-	140, // 72: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
-	141, // 73: latitude.v1.User.operations:type_name -> latitude.v1.Rate
-	141, // 74: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
-	93,  // 75: latitude.v1.User.token_expiries:type_name -> latitude.v1.TokenExpiry
-	139, // 76: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
-	8,   // 77: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
-	141, // 78: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
-	141, // 79: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
-	92,  // 80: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
-	94,  // 81: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
-	92,  // 82: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
-	94,  // 83: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
-	34,  // 84: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
-	103, // 85: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
-	34,  // 86: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
-	94,  // 87: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
-	106, // 88: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
-	92,  // 89: latitude.v1.Account.user:type_name -> latitude.v1.User
-	107, // 90: latitude.v1.Account.expiring_tokens:type_name -> latitude.v1.ExpiringToken
-	115, // 91: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
-	116, // 92: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
-	117, // 93: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
-	118, // 94: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
-	121, // 95: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
-	122, // 96: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
-	125, // 97: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
-	122, // 98: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
-	63,  // 99: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
-	126, // 100: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
-	126, // 101: latitude.v1.HistorySample.conflicts:type_name -> latitude.v1.ErrorCount
-	12,  // 102: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
-	132, // 103: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
-	132, // 104: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
-	131, // 105: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
-	122, // 106: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
-	132, // 107: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
-	9,   // 108: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
-	11,  // 109: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
-	18,  // 110: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
-	21,  // 111: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
-	23,  // 112: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
-	113, // 113: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
-	26,  // 114: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
-	29,  // 115: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
-	34,  // 116: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
-	36,  // 117: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
-	39,  // 118: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
-	41,  // 119: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
-	43,  // 120: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
-	45,  // 121: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
-	48,  // 122: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
-	50,  // 123: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
-	52,  // 124: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
-	57,  // 125: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
-	69,  // 126: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
-	72,  // 127: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
-	76,  // 128: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
-	67,  // 129: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
-	78,  // 130: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
-	80,  // 131: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
-	84,  // 132: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
-	86,  // 133: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
-	95,  // 134: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
-	97,  // 135: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
-	99,  // 136: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
-	101, // 137: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
-	133, // 138: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
-	135, // 139: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
-	104, // 140: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
-	105, // 141: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
-	89,  // 142: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
-	119, // 143: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
-	123, // 144: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
-	127, // 145: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
-	129, // 146: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
-	109, // 147: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
-	111, // 148: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
-	10,  // 149: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
-	12,  // 150: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
-	19,  // 151: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
-	22,  // 152: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
-	24,  // 153: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
-	114, // 154: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
-	27,  // 155: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
-	30,  // 156: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
-	35,  // 157: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
-	37,  // 158: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
-	40,  // 159: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
-	42,  // 160: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
-	44,  // 161: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
-	46,  // 162: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
-	49,  // 163: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
-	51,  // 164: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
-	53,  // 165: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
-	58,  // 166: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
-	70,  // 167: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
-	73,  // 168: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
-	77,  // 169: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
-	68,  // 170: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
-	79,  // 171: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
-	82,  // 172: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
-	85,  // 173: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
-	87,  // 174: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
-	96,  // 175: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
-	98,  // 176: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
-	100, // 177: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
-	102, // 178: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
-	134, // 179: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
-	136, // 180: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
-	105, // 181: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
-	108, // 182: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
-	90,  // 183: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
-	120, // 184: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
-	124, // 185: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
-	128, // 186: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
-	130, // 187: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
-	110, // 188: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
-	112, // 189: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
-	149, // [149:190] is the sub-list for method output_type
-	108, // [108:149] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	54,  // 33: latitude.v1.MergeRangesReply.kept:type_name -> latitude.v1.KeptBounds
+	57,  // 34: latitude.v1.PurgeReply.finished:type_name -> latitude.v1.PurgeResult
+	33,  // 35: latitude.v1.PlanRequest.join:type_name -> latitude.v1.RegionReplicas
+	61,  // 36: latitude.v1.PlanReply.moves:type_name -> latitude.v1.PlannedMove
+	62,  // 37: latitude.v1.PlanReply.blocked:type_name -> latitude.v1.BlockedMove
+	60,  // 38: latitude.v1.PlanReply.new_nodes:type_name -> latitude.v1.NewNode
+	68,  // 39: latitude.v1.LoadReply.nodes:type_name -> latitude.v1.NodeLoad
+	70,  // 40: latitude.v1.LoadReply.regions:type_name -> latitude.v1.RegionLoad
+	71,  // 41: latitude.v1.LoadReply.ranges:type_name -> latitude.v1.RangeLoad
+	72,  // 42: latitude.v1.LoadReply.keys:type_name -> latitude.v1.HotKey
+	66,  // 43: latitude.v1.LoadReply.round_trips:type_name -> latitude.v1.RoundTrip
+	65,  // 44: latitude.v1.LoadReply.keyspaces:type_name -> latitude.v1.KeyspaceLoad
+	67,  // 45: latitude.v1.KeyspaceLoad.served:type_name -> latitude.v1.Rates
+	67,  // 46: latitude.v1.NodeLoad.served:type_name -> latitude.v1.Rates
+	69,  // 47: latitude.v1.NodeLoad.latencies:type_name -> latitude.v1.Latencies
+	145, // 48: latitude.v1.Latencies.level:type_name -> latitude.v1.Level
+	67,  // 49: latitude.v1.RegionLoad.sent:type_name -> latitude.v1.Rates
+	70,  // 50: latitude.v1.RangeLoad.regions:type_name -> latitude.v1.RegionLoad
+	5,   // 51: latitude.v1.RangeLoad.heat:type_name -> latitude.v1.Heat
+	71,  // 52: latitude.v1.ExplainRangeReply.range:type_name -> latitude.v1.RangeLoad
+	77,  // 53: latitude.v1.ExplainRangeReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	87,  // 54: latitude.v1.ExplainKeyRequest.place:type_name -> latitude.v1.Placement
+	87,  // 55: latitude.v1.ExplainKeyRequest.learners:type_name -> latitude.v1.Placement
+	77,  // 56: latitude.v1.ExplainKeyReply.replicas:type_name -> latitude.v1.ReplicaPlace
+	80,  // 57: latitude.v1.ExplainKeyReply.levels:type_name -> latitude.v1.LevelPrediction
+	66,  // 58: latitude.v1.ExplainKeyReply.round_trips:type_name -> latitude.v1.RoundTrip
+	145, // 59: latitude.v1.LevelPrediction.level:type_name -> latitude.v1.Level
+	81,  // 60: latitude.v1.LevelPrediction.regions:type_name -> latitude.v1.RegionPrediction
+	0,   // 61: latitude.v1.SetNodeRequest.wanted:type_name -> latitude.v1.NodeState
+	20,  // 62: latitude.v1.SetNodeReply.node:type_name -> latitude.v1.NodeStatus
+	87,  // 63: latitude.v1.AlterKeyspaceRequest.place:type_name -> latitude.v1.Placement
+	87,  // 64: latitude.v1.AlterKeyspaceRequest.learners:type_name -> latitude.v1.Placement
+	145, // 65: latitude.v1.AlterKeyspaceRequest.default_level:type_name -> latitude.v1.Level
+	33,  // 66: latitude.v1.Placement.regions:type_name -> latitude.v1.RegionReplicas
+	38,  // 67: latitude.v1.AlterKeyspaceReply.keyspace:type_name -> latitude.v1.KeyspaceStatus
+	6,   // 68: latitude.v1.Home.survive:type_name -> latitude.v1.Survive
+	89,  // 69: latitude.v1.SetHomeRequest.home:type_name -> latitude.v1.Home
+	94,  // 70: latitude.v1.ListHomesReply.homes:type_name -> latitude.v1.HomeStatus
+	89,  // 71: latitude.v1.HomeStatus.home:type_name -> latitude.v1.Home
+	97,  // 72: latitude.v1.AuditReply.replicas:type_name -> latitude.v1.ReplicaAudit
+	7,   // 73: latitude.v1.AuditReply.verdict:type_name -> latitude.v1.AuditVerdict
+	146, // 74: latitude.v1.ReplicaAudit.role:type_name -> latitude.v1.Role
+	147, // 75: latitude.v1.User.operations:type_name -> latitude.v1.Rate
+	147, // 76: latitude.v1.User.bytes:type_name -> latitude.v1.Rate
+	99,  // 77: latitude.v1.User.token_expiries:type_name -> latitude.v1.TokenExpiry
+	145, // 78: latitude.v1.RoleGrant.max_level:type_name -> latitude.v1.Level
+	8,   // 79: latitude.v1.SetUserRequest.change:type_name -> latitude.v1.SetUserRequest.Change
+	147, // 80: latitude.v1.SetUserRequest.operations:type_name -> latitude.v1.Rate
+	147, // 81: latitude.v1.SetUserRequest.bytes:type_name -> latitude.v1.Rate
+	98,  // 82: latitude.v1.SetUserReply.user:type_name -> latitude.v1.User
+	100, // 83: latitude.v1.SetRoleRequest.role:type_name -> latitude.v1.RoleGrant
+	98,  // 84: latitude.v1.ListUsersReply.users:type_name -> latitude.v1.User
+	100, // 85: latitude.v1.ListUsersReply.roles:type_name -> latitude.v1.RoleGrant
+	34,  // 86: latitude.v1.ExportKeyspacesRequest.check:type_name -> latitude.v1.CreateKeyspaceRequest
+	109, // 87: latitude.v1.ExportKeyspacesReply.keyspaces:type_name -> latitude.v1.ExportedKeyspace
+	34,  // 88: latitude.v1.ExportedKeyspace.settings:type_name -> latitude.v1.CreateKeyspaceRequest
+	100, // 89: latitude.v1.Accounts.roles:type_name -> latitude.v1.RoleGrant
+	112, // 90: latitude.v1.Accounts.users:type_name -> latitude.v1.Account
+	98,  // 91: latitude.v1.Account.user:type_name -> latitude.v1.User
+	113, // 92: latitude.v1.Account.expiring_tokens:type_name -> latitude.v1.ExpiringToken
+	121, // 93: latitude.v1.ListTransactionsReply.transactions:type_name -> latitude.v1.OpenTransaction
+	122, // 94: latitude.v1.OpenTransaction.keys:type_name -> latitude.v1.TransactionKey
+	123, // 95: latitude.v1.OpenTransaction.waits_for:type_name -> latitude.v1.AwaitedRange
+	124, // 96: latitude.v1.OpenTransaction.stopped_folds:type_name -> latitude.v1.StoppedFold
+	127, // 97: latitude.v1.ListEventsReply.events:type_name -> latitude.v1.ClusterEvent
+	128, // 98: latitude.v1.ListEventsReply.missing:type_name -> latitude.v1.MissingNode
+	131, // 99: latitude.v1.HistoryReply.samples:type_name -> latitude.v1.HistorySample
+	128, // 100: latitude.v1.HistoryReply.missing:type_name -> latitude.v1.MissingNode
+	69,  // 101: latitude.v1.HistorySample.latencies:type_name -> latitude.v1.Latencies
+	132, // 102: latitude.v1.HistorySample.errors:type_name -> latitude.v1.ErrorCount
+	132, // 103: latitude.v1.HistorySample.conflicts:type_name -> latitude.v1.ErrorCount
+	12,  // 104: latitude.v1.DiagnoseReply.status:type_name -> latitude.v1.StatusReply
+	138, // 105: latitude.v1.DiagnoseReply.settings:type_name -> latitude.v1.RuntimeSettings
+	138, // 106: latitude.v1.ConfigureRequest.settings:type_name -> latitude.v1.RuntimeSettings
+	137, // 107: latitude.v1.ConfigureReply.nodes:type_name -> latitude.v1.NodeSettings
+	128, // 108: latitude.v1.ConfigureReply.missing:type_name -> latitude.v1.MissingNode
+	138, // 109: latitude.v1.NodeSettings.settings:type_name -> latitude.v1.RuntimeSettings
+	9,   // 110: latitude.v1.Admin.Init:input_type -> latitude.v1.InitRequest
+	11,  // 111: latitude.v1.Admin.Status:input_type -> latitude.v1.StatusRequest
+	18,  // 112: latitude.v1.Admin.ListNodes:input_type -> latitude.v1.ListNodesRequest
+	21,  // 113: latitude.v1.Admin.ListRanges:input_type -> latitude.v1.ListRangesRequest
+	23,  // 114: latitude.v1.Admin.ListDeltas:input_type -> latitude.v1.ListDeltasRequest
+	119, // 115: latitude.v1.Admin.ListTransactions:input_type -> latitude.v1.ListTransactionsRequest
+	26,  // 116: latitude.v1.Admin.ListOrigins:input_type -> latitude.v1.ListOriginsRequest
+	29,  // 117: latitude.v1.Admin.SetOrigin:input_type -> latitude.v1.SetOriginRequest
+	34,  // 118: latitude.v1.Admin.CreateKeyspace:input_type -> latitude.v1.CreateKeyspaceRequest
+	36,  // 119: latitude.v1.Admin.ListKeyspaces:input_type -> latitude.v1.ListKeyspacesRequest
+	39,  // 120: latitude.v1.Admin.DropKeyspace:input_type -> latitude.v1.DropKeyspaceRequest
+	41,  // 121: latitude.v1.Admin.TransferLeader:input_type -> latitude.v1.TransferLeaderRequest
+	43,  // 122: latitude.v1.Admin.MoveReplica:input_type -> latitude.v1.MoveReplicaRequest
+	45,  // 123: latitude.v1.Admin.ListMoves:input_type -> latitude.v1.ListMovesRequest
+	48,  // 124: latitude.v1.Admin.CancelMove:input_type -> latitude.v1.CancelMoveRequest
+	50,  // 125: latitude.v1.Admin.SplitRange:input_type -> latitude.v1.SplitRangeRequest
+	52,  // 126: latitude.v1.Admin.MergeRanges:input_type -> latitude.v1.MergeRangesRequest
+	55,  // 127: latitude.v1.Admin.Purge:input_type -> latitude.v1.PurgeRequest
+	58,  // 128: latitude.v1.Admin.Plan:input_type -> latitude.v1.PlanRequest
+	63,  // 129: latitude.v1.Admin.Load:input_type -> latitude.v1.LoadRequest
+	75,  // 130: latitude.v1.Admin.ExplainRange:input_type -> latitude.v1.ExplainRangeRequest
+	78,  // 131: latitude.v1.Admin.ExplainKey:input_type -> latitude.v1.ExplainKeyRequest
+	82,  // 132: latitude.v1.Admin.SetRebalancer:input_type -> latitude.v1.SetRebalancerRequest
+	73,  // 133: latitude.v1.Admin.FinishUpgrade:input_type -> latitude.v1.FinishUpgradeRequest
+	84,  // 134: latitude.v1.Admin.SetNode:input_type -> latitude.v1.SetNodeRequest
+	86,  // 135: latitude.v1.Admin.AlterKeyspace:input_type -> latitude.v1.AlterKeyspaceRequest
+	90,  // 136: latitude.v1.Admin.SetHome:input_type -> latitude.v1.SetHomeRequest
+	92,  // 137: latitude.v1.Admin.ListHomes:input_type -> latitude.v1.ListHomesRequest
+	101, // 138: latitude.v1.Admin.SetUser:input_type -> latitude.v1.SetUserRequest
+	103, // 139: latitude.v1.Admin.SetRole:input_type -> latitude.v1.SetRoleRequest
+	105, // 140: latitude.v1.Admin.ListUsers:input_type -> latitude.v1.ListUsersRequest
+	107, // 141: latitude.v1.Admin.ExportKeyspaces:input_type -> latitude.v1.ExportKeyspacesRequest
+	139, // 142: latitude.v1.Admin.RecordBackup:input_type -> latitude.v1.RecordBackupRequest
+	141, // 143: latitude.v1.Admin.ForgetBackup:input_type -> latitude.v1.ForgetBackupRequest
+	110, // 144: latitude.v1.Admin.ExportUsers:input_type -> latitude.v1.ExportUsersRequest
+	111, // 145: latitude.v1.Admin.ImportUsers:input_type -> latitude.v1.Accounts
+	95,  // 146: latitude.v1.Admin.Audit:input_type -> latitude.v1.AuditRequest
+	125, // 147: latitude.v1.Admin.ListEvents:input_type -> latitude.v1.ListEventsRequest
+	129, // 148: latitude.v1.Admin.History:input_type -> latitude.v1.HistoryRequest
+	133, // 149: latitude.v1.Admin.Diagnose:input_type -> latitude.v1.DiagnoseRequest
+	135, // 150: latitude.v1.Admin.Configure:input_type -> latitude.v1.ConfigureRequest
+	115, // 151: latitude.v1.Admin.SurveyStore:input_type -> latitude.v1.SurveyStoreRequest
+	117, // 152: latitude.v1.Admin.ApplyRecovery:input_type -> latitude.v1.ApplyRecoveryRequest
+	10,  // 153: latitude.v1.Admin.Init:output_type -> latitude.v1.InitReply
+	12,  // 154: latitude.v1.Admin.Status:output_type -> latitude.v1.StatusReply
+	19,  // 155: latitude.v1.Admin.ListNodes:output_type -> latitude.v1.ListNodesReply
+	22,  // 156: latitude.v1.Admin.ListRanges:output_type -> latitude.v1.ListRangesReply
+	24,  // 157: latitude.v1.Admin.ListDeltas:output_type -> latitude.v1.ListDeltasReply
+	120, // 158: latitude.v1.Admin.ListTransactions:output_type -> latitude.v1.ListTransactionsReply
+	27,  // 159: latitude.v1.Admin.ListOrigins:output_type -> latitude.v1.ListOriginsReply
+	30,  // 160: latitude.v1.Admin.SetOrigin:output_type -> latitude.v1.SetOriginReply
+	35,  // 161: latitude.v1.Admin.CreateKeyspace:output_type -> latitude.v1.CreateKeyspaceReply
+	37,  // 162: latitude.v1.Admin.ListKeyspaces:output_type -> latitude.v1.ListKeyspacesReply
+	40,  // 163: latitude.v1.Admin.DropKeyspace:output_type -> latitude.v1.DropKeyspaceReply
+	42,  // 164: latitude.v1.Admin.TransferLeader:output_type -> latitude.v1.TransferLeaderReply
+	44,  // 165: latitude.v1.Admin.MoveReplica:output_type -> latitude.v1.MoveReplicaReply
+	46,  // 166: latitude.v1.Admin.ListMoves:output_type -> latitude.v1.ListMovesReply
+	49,  // 167: latitude.v1.Admin.CancelMove:output_type -> latitude.v1.CancelMoveReply
+	51,  // 168: latitude.v1.Admin.SplitRange:output_type -> latitude.v1.SplitRangeReply
+	53,  // 169: latitude.v1.Admin.MergeRanges:output_type -> latitude.v1.MergeRangesReply
+	56,  // 170: latitude.v1.Admin.Purge:output_type -> latitude.v1.PurgeReply
+	59,  // 171: latitude.v1.Admin.Plan:output_type -> latitude.v1.PlanReply
+	64,  // 172: latitude.v1.Admin.Load:output_type -> latitude.v1.LoadReply
+	76,  // 173: latitude.v1.Admin.ExplainRange:output_type -> latitude.v1.ExplainRangeReply
+	79,  // 174: latitude.v1.Admin.ExplainKey:output_type -> latitude.v1.ExplainKeyReply
+	83,  // 175: latitude.v1.Admin.SetRebalancer:output_type -> latitude.v1.SetRebalancerReply
+	74,  // 176: latitude.v1.Admin.FinishUpgrade:output_type -> latitude.v1.FinishUpgradeReply
+	85,  // 177: latitude.v1.Admin.SetNode:output_type -> latitude.v1.SetNodeReply
+	88,  // 178: latitude.v1.Admin.AlterKeyspace:output_type -> latitude.v1.AlterKeyspaceReply
+	91,  // 179: latitude.v1.Admin.SetHome:output_type -> latitude.v1.SetHomeReply
+	93,  // 180: latitude.v1.Admin.ListHomes:output_type -> latitude.v1.ListHomesReply
+	102, // 181: latitude.v1.Admin.SetUser:output_type -> latitude.v1.SetUserReply
+	104, // 182: latitude.v1.Admin.SetRole:output_type -> latitude.v1.SetRoleReply
+	106, // 183: latitude.v1.Admin.ListUsers:output_type -> latitude.v1.ListUsersReply
+	108, // 184: latitude.v1.Admin.ExportKeyspaces:output_type -> latitude.v1.ExportKeyspacesReply
+	140, // 185: latitude.v1.Admin.RecordBackup:output_type -> latitude.v1.RecordBackupReply
+	142, // 186: latitude.v1.Admin.ForgetBackup:output_type -> latitude.v1.ForgetBackupReply
+	111, // 187: latitude.v1.Admin.ExportUsers:output_type -> latitude.v1.Accounts
+	114, // 188: latitude.v1.Admin.ImportUsers:output_type -> latitude.v1.ImportUsersReply
+	96,  // 189: latitude.v1.Admin.Audit:output_type -> latitude.v1.AuditReply
+	126, // 190: latitude.v1.Admin.ListEvents:output_type -> latitude.v1.ListEventsReply
+	130, // 191: latitude.v1.Admin.History:output_type -> latitude.v1.HistoryReply
+	134, // 192: latitude.v1.Admin.Diagnose:output_type -> latitude.v1.DiagnoseReply
+	136, // 193: latitude.v1.Admin.Configure:output_type -> latitude.v1.ConfigureReply
+	116, // 194: latitude.v1.Admin.SurveyStore:output_type -> latitude.v1.SurveyStoreReply
+	118, // 195: latitude.v1.Admin.ApplyRecovery:output_type -> latitude.v1.ApplyRecoveryReply
+	153, // [153:196] is the sub-list for method output_type
+	110, // [110:153] is the sub-list for method input_type
+	110, // [110:110] is the sub-list for extension type_name
+	110, // [110:110] is the sub-list for extension extendee
+	0,   // [0:110] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_admin_proto_init() }
@@ -10483,22 +10993,22 @@ func file_latitude_v1_admin_proto_init() {
 	file_latitude_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[25].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[29].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[56].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[57].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[62].OneofWrappers = []any{}
 	file_latitude_v1_admin_proto_msgTypes[63].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[66].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[71].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[82].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[86].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[107].OneofWrappers = []any{}
-	file_latitude_v1_admin_proto_msgTypes[123].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[69].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[72].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[77].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[88].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[92].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[113].OneofWrappers = []any{}
+	file_latitude_v1_admin_proto_msgTypes[129].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_admin_proto_rawDesc), len(file_latitude_v1_admin_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   130,
+			NumMessages:   136,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -37,6 +37,8 @@ const (
 	Admin_ListMoves_FullMethodName        = "/latitude.v1.Admin/ListMoves"
 	Admin_CancelMove_FullMethodName       = "/latitude.v1.Admin/CancelMove"
 	Admin_SplitRange_FullMethodName       = "/latitude.v1.Admin/SplitRange"
+	Admin_MergeRanges_FullMethodName      = "/latitude.v1.Admin/MergeRanges"
+	Admin_Purge_FullMethodName            = "/latitude.v1.Admin/Purge"
 	Admin_Plan_FullMethodName             = "/latitude.v1.Admin/Plan"
 	Admin_Load_FullMethodName             = "/latitude.v1.Admin/Load"
 	Admin_ExplainRange_FullMethodName     = "/latitude.v1.Admin/ExplainRange"
@@ -100,8 +102,15 @@ type AdminClient interface {
 	ListMoves(ctx context.Context, in *ListMovesRequest, opts ...grpc.CallOption) (*ListMovesReply, error)
 	// Cancels the replica move that is in progress for a range.
 	CancelMove(ctx context.Context, in *CancelMoveRequest, opts ...grpc.CallOption) (*CancelMoveReply, error)
-	// Splits the range that holds a key, so that a range starts at this key. Safe to repeat.
+	// Splits the range that holds a key, so that a range starts at this key. No automatic merge removes that bound.
+	// Safe to repeat.
 	SplitRange(ctx context.Context, in *SplitRangeRequest, opts ...grpc.CallOption) (*SplitRangeReply, error)
+	// Merges the small ranges of a keyspace, or one range with the next. It works for a few seconds: repeat it while the
+	// reply has `has_more`.
+	MergeRanges(ctx context.Context, in *MergeRangesRequest, opts ...grpc.CallOption) (*MergeRangesReply, error)
+	// Starts to erase from all stores the data that was deleted, overwritten, expired or dropped before the call. It returns
+	// at once: repeat it with `status_only` until `finished` has the number of the first reply.
+	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeReply, error)
 	// Returns the moves that the rebalancer would make now, or after nodes join or leave. Changes nothing.
 	Plan(ctx context.Context, in *PlanRequest, opts ...grpc.CallOption) (*PlanReply, error)
 	// Returns the load of nodes and regions, the busiest ranges, and hot keys.
@@ -317,6 +326,26 @@ func (c *adminClient) SplitRange(ctx context.Context, in *SplitRangeRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SplitRangeReply)
 	err := c.cc.Invoke(ctx, Admin_SplitRange_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) MergeRanges(ctx context.Context, in *MergeRangesRequest, opts ...grpc.CallOption) (*MergeRangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MergeRangesReply)
+	err := c.cc.Invoke(ctx, Admin_MergeRanges_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeReply)
+	err := c.cc.Invoke(ctx, Admin_Purge_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -609,8 +638,15 @@ type AdminServer interface {
 	ListMoves(context.Context, *ListMovesRequest) (*ListMovesReply, error)
 	// Cancels the replica move that is in progress for a range.
 	CancelMove(context.Context, *CancelMoveRequest) (*CancelMoveReply, error)
-	// Splits the range that holds a key, so that a range starts at this key. Safe to repeat.
+	// Splits the range that holds a key, so that a range starts at this key. No automatic merge removes that bound.
+	// Safe to repeat.
 	SplitRange(context.Context, *SplitRangeRequest) (*SplitRangeReply, error)
+	// Merges the small ranges of a keyspace, or one range with the next. It works for a few seconds: repeat it while the
+	// reply has `has_more`.
+	MergeRanges(context.Context, *MergeRangesRequest) (*MergeRangesReply, error)
+	// Starts to erase from all stores the data that was deleted, overwritten, expired or dropped before the call. It returns
+	// at once: repeat it with `status_only` until `finished` has the number of the first reply.
+	Purge(context.Context, *PurgeRequest) (*PurgeReply, error)
 	// Returns the moves that the rebalancer would make now, or after nodes join or leave. Changes nothing.
 	Plan(context.Context, *PlanRequest) (*PlanReply, error)
 	// Returns the load of nodes and regions, the busiest ranges, and hot keys.
@@ -719,6 +755,12 @@ func (UnimplementedAdminServer) CancelMove(context.Context, *CancelMoveRequest) 
 }
 func (UnimplementedAdminServer) SplitRange(context.Context, *SplitRangeRequest) (*SplitRangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SplitRange not implemented")
+}
+func (UnimplementedAdminServer) MergeRanges(context.Context, *MergeRangesRequest) (*MergeRangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method MergeRanges not implemented")
+}
+func (UnimplementedAdminServer) Purge(context.Context, *PurgeRequest) (*PurgeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedAdminServer) Plan(context.Context, *PlanRequest) (*PlanReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Plan not implemented")
@@ -1100,6 +1142,42 @@ func _Admin_SplitRange_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).SplitRange(ctx, req.(*SplitRangeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_MergeRanges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MergeRangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).MergeRanges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_MergeRanges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).MergeRanges(ctx, req.(*MergeRangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Purge(ctx, req.(*PurgeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1624,6 +1702,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SplitRange",
 			Handler:    _Admin_SplitRange_Handler,
+		},
+		{
+			MethodName: "MergeRanges",
+			Handler:    _Admin_MergeRanges_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _Admin_Purge_Handler,
 		},
 		{
 			MethodName: "Plan",

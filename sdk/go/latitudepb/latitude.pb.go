@@ -307,8 +307,8 @@ type Command struct {
 	// replace the id. The write then fails with ID_BEHIND if the node holds a younger write that would defeat it. Send
 	// it again without this flag, with a new id whose birth is above the `clock` of that reply.
 	IdReplaceable bool `protobuf:"varint,63,opt,name=id_replaceable,json=idReplaceable,proto3" json:"id_replaceable,omitempty"`
-	// For the deletes and the `keys_only` scans of a client that deletes a prefix: the length of that prefix. The access
-	// log then has one line with the prefix, however few keys it has. Other deletes are logged in summaries.
+	// For the deletes and the `keys_only` scans of a client that deletes a prefix key by key: the length of that prefix.
+	// The access log then has one line with the prefix, as for DeletePrefix. Other deletes are logged in summaries.
 	DeletedPrefixLen uint32 `protobuf:"varint,64,opt,name=deleted_prefix_len,json=deletedPrefixLen,proto3" json:"deleted_prefix_len,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
@@ -337,6 +337,9 @@ type Command struct {
 	//	*Command_Edit
 	//	*Command_GetPart
 	//	*Command_Commit
+	//	*Command_DeletePrefix
+	//	*Command_PutKeepingExpiry
+	//	*Command_CompareAndSetKeepingExpiry
 	Operation     isCommand_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -800,6 +803,33 @@ func (x *Command) GetCommit() *Commit {
 	return nil
 }
 
+func (x *Command) GetDeletePrefix() *DeletePrefix {
+	if x != nil {
+		if x, ok := x.Operation.(*Command_DeletePrefix); ok {
+			return x.DeletePrefix
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetPutKeepingExpiry() *Put {
+	if x != nil {
+		if x, ok := x.Operation.(*Command_PutKeepingExpiry); ok {
+			return x.PutKeepingExpiry
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetCompareAndSetKeepingExpiry() *CompareAndSet {
+	if x != nil {
+		if x, ok := x.Operation.(*Command_CompareAndSetKeepingExpiry); ok {
+			return x.CompareAndSetKeepingExpiry
+		}
+	}
+	return nil
+}
+
 type isCommand_Operation interface {
 	isCommand_Operation()
 }
@@ -904,6 +934,21 @@ type Command_Commit struct {
 	Commit *Commit `protobuf:"bytes,56,opt,name=commit,proto3,oneof"`
 }
 
+type Command_DeletePrefix struct {
+	DeletePrefix *DeletePrefix `protobuf:"bytes,57,opt,name=delete_prefix,json=deletePrefix,proto3,oneof"`
+}
+
+type Command_PutKeepingExpiry struct {
+	// Registers: like `put` and `compare_and_set`, but a key that exists keeps its expiry, or stays without one. A TTL
+	// applies only if the write creates the key. They always go through the Raft log. They are operations and no
+	// flags, so that a node which does not know them fails instead of removing the expiry.
+	PutKeepingExpiry *Put `protobuf:"bytes,58,opt,name=put_keeping_expiry,json=putKeepingExpiry,proto3,oneof"`
+}
+
+type Command_CompareAndSetKeepingExpiry struct {
+	CompareAndSetKeepingExpiry *CompareAndSet `protobuf:"bytes,59,opt,name=compare_and_set_keeping_expiry,json=compareAndSetKeepingExpiry,proto3,oneof"`
+}
+
 func (*Command_Get) isCommand_Operation() {}
 
 func (*Command_Put) isCommand_Operation() {}
@@ -953,6 +998,12 @@ func (*Command_Edit) isCommand_Operation() {}
 func (*Command_GetPart) isCommand_Operation() {}
 
 func (*Command_Commit) isCommand_Operation() {}
+
+func (*Command_DeletePrefix) isCommand_Operation() {}
+
+func (*Command_PutKeepingExpiry) isCommand_Operation() {}
+
+func (*Command_CompareAndSetKeepingExpiry) isCommand_Operation() {}
 
 // Merges session tokens with that of the command, such as the tokens of two cookies. The reply has the merged
 // token, and a `clock` above all that those sessions have seen. It reads no key, and needs no permission.
@@ -1213,6 +1264,66 @@ func (x *Delete) GetContext() []byte {
 	return nil
 }
 
+// Deletes the keys with a prefix, up to 10000 for each command. Flags are disabled. Send it without `page` first, which
+// deletes nothing, and then with each `next_page`. The level must be strict or sequential. It needs the rights to read
+// and to write. The receiving node serves it, even with `no_forward`.
+//
+// It is not atomic: concurrent writes can survive, and a command that fails with OUTCOME_UNKNOWN may have deleted a part
+// of its page. With an `id`, a retry deletes no key twice.
+type DeletePrefix struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Not empty.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The `next_page` of the last result.
+	Page          []byte `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePrefix) Reset() {
+	*x = DeletePrefix{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePrefix) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePrefix) ProtoMessage() {}
+
+func (x *DeletePrefix) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePrefix.ProtoReflect.Descriptor instead.
+func (*DeletePrefix) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DeletePrefix) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *DeletePrefix) GetPage() []byte {
+	if x != nil {
+		return x.Page
+	}
+	return nil
+}
+
 // Registers: writes one key if its current state matches `expected`. It always goes through the Raft log, and
 // the condition is checked when the entry is applied.
 type CompareAndSet struct {
@@ -1232,7 +1343,7 @@ type CompareAndSet struct {
 
 func (x *CompareAndSet) Reset() {
 	*x = CompareAndSet{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[8]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1355,7 @@ func (x *CompareAndSet) String() string {
 func (*CompareAndSet) ProtoMessage() {}
 
 func (x *CompareAndSet) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[8]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1368,7 @@ func (x *CompareAndSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSet.ProtoReflect.Descriptor instead.
 func (*CompareAndSet) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{8}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CompareAndSet) GetKey() []byte {
@@ -1370,7 +1481,7 @@ type Scan struct {
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[9]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1493,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[9]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1506,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{9}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Scan) GetStart() []byte {
@@ -1501,7 +1612,7 @@ type Query struct {
 
 func (x *Query) Reset() {
 	*x = Query{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[10]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1624,7 @@ func (x *Query) String() string {
 func (*Query) ProtoMessage() {}
 
 func (x *Query) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[10]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1637,7 @@ func (x *Query) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Query.ProtoReflect.Descriptor instead.
 func (*Query) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{10}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Query) GetScan() *Scan {
@@ -1566,7 +1677,7 @@ type Reduction struct {
 
 func (x *Reduction) Reset() {
 	*x = Reduction{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[11]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1578,7 +1689,7 @@ func (x *Reduction) String() string {
 func (*Reduction) ProtoMessage() {}
 
 func (x *Reduction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[11]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1591,7 +1702,7 @@ func (x *Reduction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reduction.ProtoReflect.Descriptor instead.
 func (*Reduction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{11}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Reduction) GetSum() string {
@@ -1633,6 +1744,10 @@ func (x *Reduction) GetTopBy() string {
 // out, and so does a transaction with such an add. A causal or eventual add is checked against the sum that its node
 // sees, so concurrent adds can pass the limit. Reads of the value then fail with OVERFLOW, until an add, a reset or a
 // delete brings it back.
+//
+// Registers: adds to a value that is a decimal 64-bit integer, such as `-42`, without spaces, `+` or leading zeros. An
+// absent key counts as 0, and any other value fails with TYPE_MISMATCH. It always goes through the Raft log, and needs
+// the right to read. A key that exists keeps its expiry, unless the command has a TTL.
 type CounterAdd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1642,14 +1757,16 @@ type CounterAdd struct {
 	// bound is checked when the entry is applied.
 	Least *int64 `protobuf:"zigzag64,3,opt,name=least,proto3,oneof" json:"least,omitempty"`
 	// The maximum of the new sum, inclusive. Checked like `least`.
-	Most          *int64 `protobuf:"zigzag64,4,opt,name=most,proto3,oneof" json:"most,omitempty"`
+	Most *int64 `protobuf:"zigzag64,4,opt,name=most,proto3,oneof" json:"most,omitempty"`
+	// Registers: adds nothing if the key is absent. The result then has no `sum`. In a transaction it counts as a bound.
+	MustExist     bool `protobuf:"varint,5,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CounterAdd) Reset() {
 	*x = CounterAdd{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[12]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1661,7 +1778,7 @@ func (x *CounterAdd) String() string {
 func (*CounterAdd) ProtoMessage() {}
 
 func (x *CounterAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[12]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1674,7 +1791,7 @@ func (x *CounterAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterAdd.ProtoReflect.Descriptor instead.
 func (*CounterAdd) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{12}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CounterAdd) GetKey() []byte {
@@ -1705,6 +1822,13 @@ func (x *CounterAdd) GetMost() int64 {
 	return 0
 }
 
+func (x *CounterAdd) GetMustExist() bool {
+	if x != nil {
+		return x.MustExist
+	}
+	return false
+}
+
 // Counters: sets the sum to zero, always through the Raft log. Concurrent causal or eventual adds count after
 // the reset.
 type CounterReset struct {
@@ -1716,7 +1840,7 @@ type CounterReset struct {
 
 func (x *CounterReset) Reset() {
 	*x = CounterReset{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[13]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1852,7 @@ func (x *CounterReset) String() string {
 func (*CounterReset) ProtoMessage() {}
 
 func (x *CounterReset) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[13]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1865,7 @@ func (x *CounterReset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterReset.ProtoReflect.Descriptor instead.
 func (*CounterReset) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{13}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CounterReset) GetKey() []byte {
@@ -1763,7 +1887,7 @@ type SetAdd struct {
 
 func (x *SetAdd) Reset() {
 	*x = SetAdd{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[14]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1899,7 @@ func (x *SetAdd) String() string {
 func (*SetAdd) ProtoMessage() {}
 
 func (x *SetAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[14]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1912,7 @@ func (x *SetAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAdd.ProtoReflect.Descriptor instead.
 func (*SetAdd) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{14}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetAdd) GetKey() []byte {
@@ -1816,7 +1940,7 @@ type SetRemove struct {
 
 func (x *SetRemove) Reset() {
 	*x = SetRemove{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[15]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1952,7 @@ func (x *SetRemove) String() string {
 func (*SetRemove) ProtoMessage() {}
 
 func (x *SetRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[15]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1965,7 @@ func (x *SetRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRemove.ProtoReflect.Descriptor instead.
 func (*SetRemove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{15}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetRemove) GetKey() []byte {
@@ -1872,7 +1996,7 @@ type MapPut struct {
 
 func (x *MapPut) Reset() {
 	*x = MapPut{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[16]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +2008,7 @@ func (x *MapPut) String() string {
 func (*MapPut) ProtoMessage() {}
 
 func (x *MapPut) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[16]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +2021,7 @@ func (x *MapPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapPut.ProtoReflect.Descriptor instead.
 func (*MapPut) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{16}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MapPut) GetKey() []byte {
@@ -1932,7 +2056,7 @@ type MapRemove struct {
 
 func (x *MapRemove) Reset() {
 	*x = MapRemove{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[17]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2068,7 @@ func (x *MapRemove) String() string {
 func (*MapRemove) ProtoMessage() {}
 
 func (x *MapRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[17]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2081,7 @@ func (x *MapRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRemove.ProtoReflect.Descriptor instead.
 func (*MapRemove) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{17}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MapRemove) GetKey() []byte {
@@ -1984,7 +2108,7 @@ type FlagEnable struct {
 
 func (x *FlagEnable) Reset() {
 	*x = FlagEnable{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[18]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2120,7 @@ func (x *FlagEnable) String() string {
 func (*FlagEnable) ProtoMessage() {}
 
 func (x *FlagEnable) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[18]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2133,7 @@ func (x *FlagEnable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlagEnable.ProtoReflect.Descriptor instead.
 func (*FlagEnable) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{18}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FlagEnable) GetKey() []byte {
@@ -2029,7 +2153,7 @@ type FlagDisable struct {
 
 func (x *FlagDisable) Reset() {
 	*x = FlagDisable{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[19]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2165,7 @@ func (x *FlagDisable) String() string {
 func (*FlagDisable) ProtoMessage() {}
 
 func (x *FlagDisable) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[19]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2178,7 @@ func (x *FlagDisable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlagDisable.ProtoReflect.Descriptor instead.
 func (*FlagDisable) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{19}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FlagDisable) GetKey() []byte {
@@ -2078,7 +2202,7 @@ type Touch struct {
 
 func (x *Touch) Reset() {
 	*x = Touch{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[20]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2214,7 @@ func (x *Touch) String() string {
 func (*Touch) ProtoMessage() {}
 
 func (x *Touch) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[20]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2227,7 @@ func (x *Touch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Touch.ProtoReflect.Descriptor instead.
 func (*Touch) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{20}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Touch) GetKey() []byte {
@@ -2130,7 +2254,7 @@ type Persist struct {
 
 func (x *Persist) Reset() {
 	*x = Persist{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[21]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2266,7 @@ func (x *Persist) String() string {
 func (*Persist) ProtoMessage() {}
 
 func (x *Persist) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[21]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2279,7 @@ func (x *Persist) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Persist.ProtoReflect.Descriptor instead.
 func (*Persist) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{21}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Persist) GetKey() []byte {
@@ -2193,7 +2317,7 @@ type Edit struct {
 
 func (x *Edit) Reset() {
 	*x = Edit{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[22]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2329,7 @@ func (x *Edit) String() string {
 func (*Edit) ProtoMessage() {}
 
 func (x *Edit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[22]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2342,7 @@ func (x *Edit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Edit.ProtoReflect.Descriptor instead.
 func (*Edit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{22}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Edit) GetKey() []byte {
@@ -2296,7 +2420,7 @@ type GetPart struct {
 
 func (x *GetPart) Reset() {
 	*x = GetPart{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[23]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2432,7 @@ func (x *GetPart) String() string {
 func (*GetPart) ProtoMessage() {}
 
 func (x *GetPart) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[23]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2445,7 @@ func (x *GetPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPart.ProtoReflect.Descriptor instead.
 func (*GetPart) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{23}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetPart) GetKey() []byte {
@@ -2352,7 +2476,7 @@ type Transact struct {
 
 func (x *Transact) Reset() {
 	*x = Transact{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[24]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2488,7 @@ func (x *Transact) String() string {
 func (*Transact) ProtoMessage() {}
 
 func (x *Transact) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[24]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2501,7 @@ func (x *Transact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transact.ProtoReflect.Descriptor instead.
 func (*Transact) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{24}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Transact) GetConditions() []*Condition {
@@ -2412,7 +2536,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[25]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2548,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[25]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2561,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{25}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Condition) GetKey() []byte {
@@ -2556,7 +2680,7 @@ type SpanMark struct {
 
 func (x *SpanMark) Reset() {
 	*x = SpanMark{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2692,7 @@ func (x *SpanMark) String() string {
 func (*SpanMark) ProtoMessage() {}
 
 func (x *SpanMark) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[26]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2705,7 @@ func (x *SpanMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpanMark.ProtoReflect.Descriptor instead.
 func (*SpanMark) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{26}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SpanMark) GetStart() []byte {
@@ -2630,6 +2754,7 @@ type TransactWrite struct {
 	//	*TransactWrite_FlagEnable
 	//	*TransactWrite_FlagDisable
 	//	*TransactWrite_Edit
+	//	*TransactWrite_PutKeepingExpiry
 	Operation     isTransactWrite_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2637,7 +2762,7 @@ type TransactWrite struct {
 
 func (x *TransactWrite) Reset() {
 	*x = TransactWrite{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2774,7 @@ func (x *TransactWrite) String() string {
 func (*TransactWrite) ProtoMessage() {}
 
 func (x *TransactWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[27]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2787,7 @@ func (x *TransactWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactWrite.ProtoReflect.Descriptor instead.
 func (*TransactWrite) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{27}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TransactWrite) GetTtlMs() uint64 {
@@ -2778,6 +2903,15 @@ func (x *TransactWrite) GetEdit() *Edit {
 	return nil
 }
 
+func (x *TransactWrite) GetPutKeepingExpiry() *Put {
+	if x != nil {
+		if x, ok := x.Operation.(*TransactWrite_PutKeepingExpiry); ok {
+			return x.PutKeepingExpiry
+		}
+	}
+	return nil
+}
+
 type isTransactWrite_Operation interface {
 	isTransactWrite_Operation()
 }
@@ -2826,6 +2960,11 @@ type TransactWrite_Edit struct {
 	Edit *Edit `protobuf:"bytes,12,opt,name=edit,proto3,oneof"`
 }
 
+type TransactWrite_PutKeepingExpiry struct {
+	// As in Command.
+	PutKeepingExpiry *Put `protobuf:"bytes,13,opt,name=put_keeping_expiry,json=putKeepingExpiry,proto3,oneof"`
+}
+
 func (*TransactWrite_Put) isTransactWrite_Operation() {}
 
 func (*TransactWrite_Delete) isTransactWrite_Operation() {}
@@ -2848,6 +2987,8 @@ func (*TransactWrite_FlagDisable) isTransactWrite_Operation() {}
 
 func (*TransactWrite_Edit) isTransactWrite_Operation() {}
 
+func (*TransactWrite_PutKeepingExpiry) isTransactWrite_Operation() {}
+
 // A transaction on any keys in any keyspaces. If all conditions and bounds hold, it applies all writes atomically.
 // It is strictly serializable, and its level is strict unless the command sets one. The limits are 1024 conditions
 // and writes together, 1 MiB, and 256 KiB of keys. The receiving node coordinates it, even with `no_forward`.
@@ -2864,7 +3005,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +3017,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[28]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +3030,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{28}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Commit) GetConditions() []*CommitCondition {
@@ -2919,7 +3060,7 @@ type CommitCondition struct {
 
 func (x *CommitCondition) Reset() {
 	*x = CommitCondition{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3072,7 @@ func (x *CommitCondition) String() string {
 func (*CommitCondition) ProtoMessage() {}
 
 func (x *CommitCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[29]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3085,7 @@ func (x *CommitCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCondition.ProtoReflect.Descriptor instead.
 func (*CommitCondition) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{29}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommitCondition) GetKeyspace() string {
@@ -2981,7 +3122,7 @@ type CommitWrite struct {
 
 func (x *CommitWrite) Reset() {
 	*x = CommitWrite{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3134,7 @@ func (x *CommitWrite) String() string {
 func (*CommitWrite) ProtoMessage() {}
 
 func (x *CommitWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[30]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3147,7 @@ func (x *CommitWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrite.ProtoReflect.Descriptor instead.
 func (*CommitWrite) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{30}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CommitWrite) GetKeyspace() string {
@@ -3045,7 +3186,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3198,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[31]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3211,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{31}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Lock) GetKey() []byte {
@@ -3107,7 +3248,7 @@ type RenewLock struct {
 
 func (x *RenewLock) Reset() {
 	*x = RenewLock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3260,7 @@ func (x *RenewLock) String() string {
 func (*RenewLock) ProtoMessage() {}
 
 func (x *RenewLock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[32]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3273,7 @@ func (x *RenewLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLock.ProtoReflect.Descriptor instead.
 func (*RenewLock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{32}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RenewLock) GetKey() []byte {
@@ -3167,7 +3308,7 @@ type Unlock struct {
 
 func (x *Unlock) Reset() {
 	*x = Unlock{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3320,7 @@ func (x *Unlock) String() string {
 func (*Unlock) ProtoMessage() {}
 
 func (x *Unlock) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[33]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3333,7 @@ func (x *Unlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unlock.ProtoReflect.Descriptor instead.
 func (*Unlock) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{33}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Unlock) GetKey() []byte {
@@ -3238,6 +3379,7 @@ type Reply struct {
 	//	*Reply_Edit
 	//	*Reply_GetPart
 	//	*Reply_Commit
+	//	*Reply_DeletePrefix
 	//	*Reply_Error
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
@@ -3246,7 +3388,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3258,7 +3400,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[34]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3271,7 +3413,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{34}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Reply) GetTag() uint64 {
@@ -3433,6 +3575,15 @@ func (x *Reply) GetCommit() *CommitResult {
 	return nil
 }
 
+func (x *Reply) GetDeletePrefix() *DeletePrefixResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_DeletePrefix); ok {
+			return x.DeletePrefix
+		}
+	}
+	return nil
+}
+
 func (x *Reply) GetError() *Error {
 	if x != nil {
 		if x, ok := x.Result.(*Reply_Error); ok {
@@ -3501,6 +3652,10 @@ type Reply_Commit struct {
 	Commit *CommitResult `protobuf:"bytes,28,opt,name=commit,proto3,oneof"`
 }
 
+type Reply_DeletePrefix struct {
+	DeletePrefix *DeletePrefixResult `protobuf:"bytes,29,opt,name=delete_prefix,json=deletePrefix,proto3,oneof"`
+}
+
 type Reply_Error struct {
 	// In a Stream or a batch only; a unary call fails with a gRPC status instead.
 	Error *Error `protobuf:"bytes,31,opt,name=error,proto3,oneof"`
@@ -3532,6 +3687,8 @@ func (*Reply_GetPart) isReply_Result() {}
 
 func (*Reply_Commit) isReply_Result() {}
 
+func (*Reply_DeletePrefix) isReply_Result() {}
+
 func (*Reply_Error) isReply_Result() {}
 
 // Lets a client run a function whose reads, in any keyspaces, all show one moment. Nodes keep nothing for the client.
@@ -3558,7 +3715,7 @@ type MomentReply struct {
 
 func (x *MomentReply) Reset() {
 	*x = MomentReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3727,7 @@ func (x *MomentReply) String() string {
 func (*MomentReply) ProtoMessage() {}
 
 func (x *MomentReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[35]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3740,7 @@ func (x *MomentReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MomentReply.ProtoReflect.Descriptor instead.
 func (*MomentReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{35}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MomentReply) GetMoment() []byte {
@@ -3615,7 +3772,7 @@ type JoinResult struct {
 
 func (x *JoinResult) Reset() {
 	*x = JoinResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3784,7 @@ func (x *JoinResult) String() string {
 func (*JoinResult) ProtoMessage() {}
 
 func (x *JoinResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[36]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3797,61 @@ func (x *JoinResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResult.ProtoReflect.Descriptor instead.
 func (*JoinResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{36}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
+}
+
+type DeletePrefixResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of keys in the command's page.
+	Deleted uint64 `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Opaque. Empty: the deletion is complete.
+	NextPage      []byte `protobuf:"bytes,2,opt,name=next_page,json=nextPage,proto3" json:"next_page,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePrefixResult) Reset() {
+	*x = DeletePrefixResult{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePrefixResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePrefixResult) ProtoMessage() {}
+
+func (x *DeletePrefixResult) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePrefixResult.ProtoReflect.Descriptor instead.
+func (*DeletePrefixResult) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *DeletePrefixResult) GetDeleted() uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return 0
+}
+
+func (x *DeletePrefixResult) GetNextPage() []byte {
+	if x != nil {
+		return x.NextPage
+	}
+	return nil
 }
 
 type TouchResult struct {
@@ -3653,7 +3864,7 @@ type TouchResult struct {
 
 func (x *TouchResult) Reset() {
 	*x = TouchResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3876,7 @@ func (x *TouchResult) String() string {
 func (*TouchResult) ProtoMessage() {}
 
 func (x *TouchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[37]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3889,7 @@ func (x *TouchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResult.ProtoReflect.Descriptor instead.
 func (*TouchResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{37}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TouchResult) GetExists() bool {
@@ -3701,7 +3912,7 @@ type EditResult struct {
 
 func (x *EditResult) Reset() {
 	*x = EditResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3713,7 +3924,7 @@ func (x *EditResult) String() string {
 func (*EditResult) ProtoMessage() {}
 
 func (x *EditResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[38]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3726,7 +3937,7 @@ func (x *EditResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EditResult.ProtoReflect.Descriptor instead.
 func (*EditResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{38}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EditResult) GetVersion() *Version {
@@ -3758,7 +3969,7 @@ type GetPartResult struct {
 
 func (x *GetPartResult) Reset() {
 	*x = GetPartResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +3981,7 @@ func (x *GetPartResult) String() string {
 func (*GetPartResult) ProtoMessage() {}
 
 func (x *GetPartResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[39]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +3994,7 @@ func (x *GetPartResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartResult.ProtoReflect.Descriptor instead.
 func (*GetPartResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{39}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetPartResult) GetFound() *TypedValue {
@@ -3834,7 +4045,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +4057,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[40]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +4070,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{40}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetResult) GetValue() []byte {
@@ -3910,7 +4121,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3922,7 +4133,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[41]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3935,7 +4146,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{41}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Expiry) GetAtUnixMs() uint64 {
@@ -3962,7 +4173,7 @@ type GetManyResult struct {
 
 func (x *GetManyResult) Reset() {
 	*x = GetManyResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4185,7 @@ func (x *GetManyResult) String() string {
 func (*GetManyResult) ProtoMessage() {}
 
 func (x *GetManyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[42]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4198,7 @@ func (x *GetManyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetManyResult.ProtoReflect.Descriptor instead.
 func (*GetManyResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{42}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetManyResult) GetResults() []*GetResult {
@@ -4013,7 +4224,7 @@ type TransactResult struct {
 
 func (x *TransactResult) Reset() {
 	*x = TransactResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +4236,7 @@ func (x *TransactResult) String() string {
 func (*TransactResult) ProtoMessage() {}
 
 func (x *TransactResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[43]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +4249,7 @@ func (x *TransactResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactResult.ProtoReflect.Descriptor instead.
 func (*TransactResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{43}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TransactResult) GetApplied() bool {
@@ -4089,7 +4300,7 @@ type CommitResult struct {
 
 func (x *CommitResult) Reset() {
 	*x = CommitResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +4312,7 @@ func (x *CommitResult) String() string {
 func (*CommitResult) ProtoMessage() {}
 
 func (x *CommitResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[44]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +4325,7 @@ func (x *CommitResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResult.ProtoReflect.Descriptor instead.
 func (*CommitResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{44}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CommitResult) GetApplied() bool {
@@ -4190,7 +4401,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4413,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[45]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4426,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{45}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LockResult) GetApplied() bool {
@@ -4259,7 +4470,7 @@ type TypedValue struct {
 
 func (x *TypedValue) Reset() {
 	*x = TypedValue{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4482,7 @@ func (x *TypedValue) String() string {
 func (*TypedValue) ProtoMessage() {}
 
 func (x *TypedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[46]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4495,7 @@ func (x *TypedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypedValue.ProtoReflect.Descriptor instead.
 func (*TypedValue) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{46}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TypedValue) GetValue() isTypedValue_Value {
@@ -4392,7 +4603,7 @@ type Elements struct {
 
 func (x *Elements) Reset() {
 	*x = Elements{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4404,7 +4615,7 @@ func (x *Elements) String() string {
 func (*Elements) ProtoMessage() {}
 
 func (x *Elements) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[47]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4417,7 +4628,7 @@ func (x *Elements) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Elements.ProtoReflect.Descriptor instead.
 func (*Elements) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{47}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Elements) GetElements() [][]byte {
@@ -4437,7 +4648,7 @@ type Fields struct {
 
 func (x *Fields) Reset() {
 	*x = Fields{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4449,7 +4660,7 @@ func (x *Fields) String() string {
 func (*Fields) ProtoMessage() {}
 
 func (x *Fields) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[48]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4462,7 +4673,7 @@ func (x *Fields) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fields.ProtoReflect.Descriptor instead.
 func (*Fields) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{48}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Fields) GetFields() []*Field {
@@ -4482,7 +4693,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4705,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[49]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4718,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{49}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Field) GetField() []byte {
@@ -4537,7 +4748,7 @@ type Siblings struct {
 
 func (x *Siblings) Reset() {
 	*x = Siblings{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4760,7 @@ func (x *Siblings) String() string {
 func (*Siblings) ProtoMessage() {}
 
 func (x *Siblings) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[50]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4773,7 @@ func (x *Siblings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Siblings.ProtoReflect.Descriptor instead.
 func (*Siblings) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{50}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Siblings) GetSiblings() []*Sibling {
@@ -4590,7 +4801,7 @@ type Sibling struct {
 
 func (x *Sibling) Reset() {
 	*x = Sibling{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4602,7 +4813,7 @@ func (x *Sibling) String() string {
 func (*Sibling) ProtoMessage() {}
 
 func (x *Sibling) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[51]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4615,7 +4826,7 @@ func (x *Sibling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sibling.ProtoReflect.Descriptor instead.
 func (*Sibling) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{51}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Sibling) GetValue() []byte {
@@ -4642,7 +4853,7 @@ type WriteResult struct {
 
 func (x *WriteResult) Reset() {
 	*x = WriteResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4654,7 +4865,7 @@ func (x *WriteResult) String() string {
 func (*WriteResult) ProtoMessage() {}
 
 func (x *WriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[52]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4667,7 +4878,7 @@ func (x *WriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResult.ProtoReflect.Descriptor instead.
 func (*WriteResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{52}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WriteResult) GetVersion() *Version {
@@ -4692,7 +4903,7 @@ type CounterAddResult struct {
 
 func (x *CounterAddResult) Reset() {
 	*x = CounterAddResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4704,7 +4915,7 @@ func (x *CounterAddResult) String() string {
 func (*CounterAddResult) ProtoMessage() {}
 
 func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[53]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4717,7 +4928,7 @@ func (x *CounterAddResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CounterAddResult.ProtoReflect.Descriptor instead.
 func (*CounterAddResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{53}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CounterAddResult) GetApplied() bool {
@@ -4754,7 +4965,7 @@ type CompareAndSetResult struct {
 
 func (x *CompareAndSetResult) Reset() {
 	*x = CompareAndSetResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4766,7 +4977,7 @@ func (x *CompareAndSetResult) String() string {
 func (*CompareAndSetResult) ProtoMessage() {}
 
 func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[54]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4779,7 +4990,7 @@ func (x *CompareAndSetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSetResult.ProtoReflect.Descriptor instead.
 func (*CompareAndSetResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{54}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CompareAndSetResult) GetApplied() bool {
@@ -4829,7 +5040,7 @@ type ScanResult struct {
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5052,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[55]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5065,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{55}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ScanResult) GetRows() []*Row {
@@ -4951,7 +5162,7 @@ type Aggregate struct {
 
 func (x *Aggregate) Reset() {
 	*x = Aggregate{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4963,7 +5174,7 @@ func (x *Aggregate) String() string {
 func (*Aggregate) ProtoMessage() {}
 
 func (x *Aggregate) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[56]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4976,7 +5187,7 @@ func (x *Aggregate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Aggregate.ProtoReflect.Descriptor instead.
 func (*Aggregate) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{56}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Aggregate) GetCount() uint64 {
@@ -5027,7 +5238,7 @@ type Number struct {
 
 func (x *Number) Reset() {
 	*x = Number{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5250,7 @@ func (x *Number) String() string {
 func (*Number) ProtoMessage() {}
 
 func (x *Number) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[57]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5263,7 @@ func (x *Number) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Number.ProtoReflect.Descriptor instead.
 func (*Number) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{57}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Number) GetKind() isNumber_Kind {
@@ -5107,7 +5318,7 @@ type Ranked struct {
 
 func (x *Ranked) Reset() {
 	*x = Ranked{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5119,7 +5330,7 @@ func (x *Ranked) String() string {
 func (*Ranked) ProtoMessage() {}
 
 func (x *Ranked) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[58]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5132,7 +5343,7 @@ func (x *Ranked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ranked.ProtoReflect.Descriptor instead.
 func (*Ranked) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{58}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Ranked) GetKey() []byte {
@@ -5165,7 +5376,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5388,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[59]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5401,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{59}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Row) GetKey() []byte {
@@ -5252,13 +5463,22 @@ type WatchRequest struct {
 	// With `barrier`, at strict and sequential: do not wait for a transaction that has locked a key for 5 s, but
 	// list it in `passed`. The initial content then does not wait for `token`. Backups use it.
 	PassStuckTransactions bool `protobuf:"varint,10,opt,name=pass_stuck_transactions,json=passStuckTransactions,proto3" json:"pass_stuck_transactions,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Report every change with its old value, also after a pause, or else a reset. The keyspace must keep its changes,
+	// and the level must be strict or sequential. Pass it again to resume. An older node ignores it, so reject an event
+	// without `detail`.
+	EveryChange bool `protobuf:"varint,11,opt,name=every_change,json=everyChange,proto3" json:"every_change,omitempty"`
+	// With `every_change` and without a position: begin this many milliseconds in the past. It excludes `initial`.
+	SinceMs uint64 `protobuf:"varint,12,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// The initial content also reports the keys that were deleted after this commit timestamp, or else a reset. Pass
+	// the start of the first watch if events may have been applied whose position was lost. 0: it reports none.
+	DeletedAfter  uint64 `protobuf:"fixed64,13,opt,name=deleted_after,json=deletedAfter,proto3" json:"deleted_after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5490,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[60]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5503,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{60}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WatchRequest) GetKeyspace() string {
@@ -5356,6 +5576,27 @@ func (x *WatchRequest) GetPassStuckTransactions() bool {
 	return false
 }
 
+func (x *WatchRequest) GetEveryChange() bool {
+	if x != nil {
+		return x.EveryChange
+	}
+	return false
+}
+
+func (x *WatchRequest) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *WatchRequest) GetDeletedAfter() uint64 {
+	if x != nil {
+		return x.DeletedAfter
+	}
+	return 0
+}
+
 // Changes, and the position after them. An idle watch gets a frame without events once a second.
 type WatchFrame struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -5389,7 +5630,7 @@ type WatchFrame struct {
 
 func (x *WatchFrame) Reset() {
 	*x = WatchFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5401,7 +5642,7 @@ func (x *WatchFrame) String() string {
 func (*WatchFrame) ProtoMessage() {}
 
 func (x *WatchFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[61]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5414,7 +5655,7 @@ func (x *WatchFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchFrame.ProtoReflect.Descriptor instead.
 func (*WatchFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{61}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WatchFrame) GetEvents() []*Event {
@@ -5511,7 +5752,7 @@ type PassedTransaction struct {
 
 func (x *PassedTransaction) Reset() {
 	*x = PassedTransaction{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5523,7 +5764,7 @@ func (x *PassedTransaction) String() string {
 func (*PassedTransaction) ProtoMessage() {}
 
 func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[62]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5536,7 +5777,7 @@ func (x *PassedTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassedTransaction.ProtoReflect.Descriptor instead.
 func (*PassedTransaction) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{62}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PassedTransaction) GetId() string {
@@ -5578,7 +5819,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5590,7 +5831,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[63]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5603,7 +5844,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{63}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Span) GetStart() []byte {
@@ -5637,14 +5878,16 @@ type Event struct {
 	Changed uint64 `protobuf:"fixed64,8,opt,name=changed,proto3" json:"changed,omitempty"`
 	// The event has the key's newest state, and earlier changes since the position may be omitted. That happens
 	// in the initial content, after a reset, for slow clients, and after a resume at another replica.
-	Merged        bool `protobuf:"varint,9,opt,name=merged,proto3" json:"merged,omitempty"`
+	Merged bool `protobuf:"varint,9,opt,name=merged,proto3" json:"merged,omitempty"`
+	// Set in every event of a watch with `every_change`. It is empty if the event is `merged`.
+	Detail        *ChangeDetail `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5656,7 +5899,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[64]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5669,7 +5912,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{64}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Event) GetKind() EventKind {
@@ -5735,6 +5978,147 @@ func (x *Event) GetMerged() bool {
 	return false
 }
 
+func (x *Event) GetDetail() *ChangeDetail {
+	if x != nil {
+		return x.Detail
+	}
+	return nil
+}
+
+// The old value and the place of a change, for a watch with `every_change`.
+type ChangeDetail struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key before the change. Absent: it did not exist.
+	Old *OldValue `protobuf:"bytes,1,opt,name=old,proto3" json:"old,omitempty"`
+	// The old and the new value of a set or a map have only the elements or fields that the write has named. All
+	// others are unchanged. One that only the old value has was removed.
+	Partial bool `protobuf:"varint,2,opt,name=partial,proto3" json:"partial,omitempty"`
+	// The place of the change in its log entry. With `key` and `changed`, it identifies the change.
+	Index         uint32 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeDetail) Reset() {
+	*x = ChangeDetail{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeDetail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeDetail) ProtoMessage() {}
+
+func (x *ChangeDetail) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeDetail.ProtoReflect.Descriptor instead.
+func (*ChangeDetail) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ChangeDetail) GetOld() *OldValue {
+	if x != nil {
+		return x.Old
+	}
+	return nil
+}
+
+func (x *ChangeDetail) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *ChangeDetail) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+// The state of a key before a change. The fields are as in Event.
+type OldValue struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Typed         *TypedValue            `protobuf:"bytes,2,opt,name=typed,proto3" json:"typed,omitempty"`
+	Version       *Version               `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	Expiry        *Expiry                `protobuf:"bytes,4,opt,name=expiry,proto3" json:"expiry,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OldValue) Reset() {
+	*x = OldValue{}
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OldValue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OldValue) ProtoMessage() {}
+
+func (x *OldValue) ProtoReflect() protoreflect.Message {
+	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OldValue.ProtoReflect.Descriptor instead.
+func (*OldValue) Descriptor() ([]byte, []int) {
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *OldValue) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *OldValue) GetTyped() *TypedValue {
+	if x != nil {
+		return x.Typed
+	}
+	return nil
+}
+
+func (x *OldValue) GetVersion() *Version {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+func (x *OldValue) GetExpiry() *Expiry {
+	if x != nil {
+		return x.Expiry
+	}
+	return nil
+}
+
 // At most 1024 commands and 16 MiB.
 type BatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5745,7 +6129,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5757,7 +6141,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[65]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5770,7 +6154,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{65}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *BatchRequest) GetCommands() []*Command {
@@ -5791,7 +6175,7 @@ type BatchReply struct {
 
 func (x *BatchReply) Reset() {
 	*x = BatchReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5803,7 +6187,7 @@ func (x *BatchReply) String() string {
 func (*BatchReply) ProtoMessage() {}
 
 func (x *BatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[66]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5816,7 +6200,7 @@ func (x *BatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReply.ProtoReflect.Descriptor instead.
 func (*BatchReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{66}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BatchReply) GetReplies() []*Reply {
@@ -5840,7 +6224,7 @@ type CommandFrame struct {
 
 func (x *CommandFrame) Reset() {
 	*x = CommandFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +6236,7 @@ func (x *CommandFrame) String() string {
 func (*CommandFrame) ProtoMessage() {}
 
 func (x *CommandFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[67]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +6249,7 @@ func (x *CommandFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandFrame.ProtoReflect.Descriptor instead.
 func (*CommandFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{67}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CommandFrame) GetCommands() []*Command {
@@ -5901,7 +6285,7 @@ type ReplyFrame struct {
 
 func (x *ReplyFrame) Reset() {
 	*x = ReplyFrame{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +6297,7 @@ func (x *ReplyFrame) String() string {
 func (*ReplyFrame) ProtoMessage() {}
 
 func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[68]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +6310,7 @@ func (x *ReplyFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyFrame.ProtoReflect.Descriptor instead.
 func (*ReplyFrame) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{68}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReplyFrame) GetReplies() []*Reply {
@@ -5967,7 +6351,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5979,7 +6363,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[69]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5992,7 +6376,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{69}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *HelloRequest) GetRegion() string {
@@ -6021,14 +6405,17 @@ type HelloReply struct {
 	// The highest feature level that this node supports.
 	FeatureLevel uint32 `protobuf:"varint,9,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	// The highest `session_slot` of a Stream.
-	SessionSlots  uint32 `protobuf:"varint,10,opt,name=session_slots,json=sessionSlots,proto3" json:"session_slots,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SessionSlots uint32 `protobuf:"varint,10,opt,name=session_slots,json=sessionSlots,proto3" json:"session_slots,omitempty"`
+	// The other nodes of its region that it can reach. A client that moves only to spread the load checks that both
+	// nodes list each other, because its sessions need the local writes of the first.
+	ReachableNeighbours []uint32 `protobuf:"varint,11,rep,packed,name=reachable_neighbours,json=reachableNeighbours,proto3" json:"reachable_neighbours,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *HelloReply) Reset() {
 	*x = HelloReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6040,7 +6427,7 @@ func (x *HelloReply) String() string {
 func (*HelloReply) ProtoMessage() {}
 
 func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[70]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6053,7 +6440,7 @@ func (x *HelloReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
 func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{70}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *HelloReply) GetClusterId() []byte {
@@ -6126,6 +6513,13 @@ func (x *HelloReply) GetSessionSlots() uint32 {
 	return 0
 }
 
+func (x *HelloReply) GetReachableNeighbours() []uint32 {
+	if x != nil {
+		return x.ReachableNeighbours
+	}
+	return nil
+}
+
 type LocateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty means `default`.
@@ -6144,7 +6538,7 @@ type LocateRequest struct {
 
 func (x *LocateRequest) Reset() {
 	*x = LocateRequest{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6156,7 +6550,7 @@ func (x *LocateRequest) String() string {
 func (*LocateRequest) ProtoMessage() {}
 
 func (x *LocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[71]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6169,7 +6563,7 @@ func (x *LocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
 func (*LocateRequest) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{71}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LocateRequest) GetKeyspace() string {
@@ -6227,7 +6621,7 @@ type LocateReply struct {
 
 func (x *LocateReply) Reset() {
 	*x = LocateReply{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6239,7 +6633,7 @@ func (x *LocateReply) String() string {
 func (*LocateReply) ProtoMessage() {}
 
 func (x *LocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[72]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6252,7 +6646,7 @@ func (x *LocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
 func (*LocateReply) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{72}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LocateReply) GetKeyspaceId() uint32 {
@@ -6311,7 +6705,7 @@ type RangeLocation struct {
 
 func (x *RangeLocation) Reset() {
 	*x = RangeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6323,7 +6717,7 @@ func (x *RangeLocation) String() string {
 func (*RangeLocation) ProtoMessage() {}
 
 func (x *RangeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[73]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6336,7 +6730,7 @@ func (x *RangeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLocation.ProtoReflect.Descriptor instead.
 func (*RangeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{73}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RangeLocation) GetRangeId() uint64 {
@@ -6401,7 +6795,7 @@ type NodeLocation struct {
 
 func (x *NodeLocation) Reset() {
 	*x = NodeLocation{}
-	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6413,7 +6807,7 @@ func (x *NodeLocation) String() string {
 func (*NodeLocation) ProtoMessage() {}
 
 func (x *NodeLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_latitude_v1_latitude_proto_msgTypes[74]
+	mi := &file_latitude_v1_latitude_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6426,7 +6820,7 @@ func (x *NodeLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLocation.ProtoReflect.Descriptor instead.
 func (*NodeLocation) Descriptor() ([]byte, []int) {
-	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{74}
+	return file_latitude_v1_latitude_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NodeLocation) GetNode() uint32 {
@@ -6471,7 +6865,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12$\n" +
 	"\x0eretry_after_ms\x18\x02 \x01(\x04R\fretryAfterMs\x12\x1c\n" +
 	"\tremaining\x18\x03 \x01(\x04R\tremaining\x12$\n" +
-	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xe4\x11\n" +
+	"\x0ereset_after_ms\x18\x04 \x01(\x04R\fresetAfterMs\"\xca\x13\n" +
 	"\aCommand\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1f\n" +
@@ -6538,7 +6932,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\apersist\x181 \x01(\v2\x14.latitude.v1.PersistH\x00R\apersist\x12'\n" +
 	"\x04edit\x182 \x01(\v2\x11.latitude.v1.EditH\x00R\x04edit\x121\n" +
 	"\bget_part\x183 \x01(\v2\x14.latitude.v1.GetPartH\x00R\agetPart\x12-\n" +
-	"\x06commit\x188 \x01(\v2\x13.latitude.v1.CommitH\x00R\x06commitB\v\n" +
+	"\x06commit\x188 \x01(\v2\x13.latitude.v1.CommitH\x00R\x06commit\x12@\n" +
+	"\rdelete_prefix\x189 \x01(\v2\x19.latitude.v1.DeletePrefixH\x00R\fdeletePrefix\x12@\n" +
+	"\x12put_keeping_expiry\x18: \x01(\v2\x10.latitude.v1.PutH\x00R\x10putKeepingExpiry\x12`\n" +
+	"\x1ecompare_and_set_keeping_expiry\x18; \x01(\v2\x1a.latitude.v1.CompareAndSetH\x00R\x1acompareAndSetKeepingExpiryB\v\n" +
 	"\toperationB\x13\n" +
 	"\x11_max_staleness_msB\t\n" +
 	"\a_ttl_msB\t\n" +
@@ -6555,7 +6952,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\acontext\x18\x03 \x01(\fR\acontext\"4\n" +
 	"\x06Delete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
-	"\acontext\x18\x02 \x01(\fR\acontext\"\xc1\x01\n" +
+	"\acontext\x18\x02 \x01(\fR\acontext\":\n" +
+	"\fDeletePrefix\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x12\n" +
+	"\x04page\x18\x02 \x01(\fR\x04page\"\xc1\x01\n" +
 	"\rCompareAndSet\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\x06absent\x18\x02 \x01(\bH\x00R\x06absent\x12\x16\n" +
@@ -6594,13 +6994,15 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06top_by\x18\x05 \x01(\tR\x05topByB\x06\n" +
 	"\x04_sumB\x06\n" +
 	"\x04_minB\x06\n" +
-	"\x04_max\"}\n" +
+	"\x04_max\"\x9c\x01\n" +
 	"\n" +
 	"CounterAdd\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06amount\x18\x02 \x01(\x12R\x06amount\x12\x19\n" +
 	"\x05least\x18\x03 \x01(\x12H\x00R\x05least\x88\x01\x01\x12\x17\n" +
-	"\x04most\x18\x04 \x01(\x12H\x01R\x04most\x88\x01\x01B\b\n" +
+	"\x04most\x18\x04 \x01(\x12H\x01R\x04most\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"must_exist\x18\x05 \x01(\bR\tmustExistB\b\n" +
 	"\x06_leastB\a\n" +
 	"\x05_most\" \n" +
 	"\fCounterReset\x12\x10\n" +
@@ -6661,7 +7063,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04mark\x18\x03 \x01(\x06R\x04mark\x12\x1f\n" +
 	"\vkeyspace_id\x18\x04 \x01(\rR\n" +
 	"keyspaceIdB\x06\n" +
-	"\x04_end\"\x8c\x05\n" +
+	"\x04_end\"\xce\x05\n" +
 	"\rTransactWrite\x12\x1a\n" +
 	"\x06ttl_ms\x18\x01 \x01(\x04H\x01R\x05ttlMs\x88\x01\x01\x12$\n" +
 	"\x03put\x18\x02 \x01(\v2\x10.latitude.v1.PutH\x00R\x03put\x12-\n" +
@@ -6679,7 +7081,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	" \x01(\v2\x17.latitude.v1.FlagEnableH\x00R\n" +
 	"flagEnable\x12=\n" +
 	"\fflag_disable\x18\v \x01(\v2\x18.latitude.v1.FlagDisableH\x00R\vflagDisable\x12'\n" +
-	"\x04edit\x18\f \x01(\v2\x11.latitude.v1.EditH\x00R\x04editB\v\n" +
+	"\x04edit\x18\f \x01(\v2\x11.latitude.v1.EditH\x00R\x04edit\x12@\n" +
+	"\x12put_keeping_expiry\x18\r \x01(\v2\x10.latitude.v1.PutH\x00R\x10putKeepingExpiryB\v\n" +
 	"\toperationB\t\n" +
 	"\a_ttl_ms\"x\n" +
 	"\x06Commit\x12<\n" +
@@ -6707,7 +7110,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\"0\n" +
 	"\x06Unlock\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\x99\a\n" +
+	"\x05fence\x18\x02 \x01(\x04R\x05fence\"\xe1\a\n" +
 	"\x05Reply\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x06R\x05clock\x12\x14\n" +
@@ -6727,7 +7130,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05touch\x18\x19 \x01(\v2\x18.latitude.v1.TouchResultH\x00R\x05touch\x12-\n" +
 	"\x04edit\x18\x1a \x01(\v2\x17.latitude.v1.EditResultH\x00R\x04edit\x127\n" +
 	"\bget_part\x18\x1b \x01(\v2\x1a.latitude.v1.GetPartResultH\x00R\agetPart\x123\n" +
-	"\x06commit\x18\x1c \x01(\v2\x19.latitude.v1.CommitResultH\x00R\x06commit\x12*\n" +
+	"\x06commit\x18\x1c \x01(\v2\x19.latitude.v1.CommitResultH\x00R\x06commit\x12F\n" +
+	"\rdelete_prefix\x18\x1d \x01(\v2\x1f.latitude.v1.DeletePrefixResultH\x00R\fdeletePrefix\x12*\n" +
 	"\x05error\x18\x1f \x01(\v2\x12.latitude.v1.ErrorH\x00R\x05errorB\b\n" +
 	"\x06result\"X\n" +
 	"\vMomentReply\x12\x16\n" +
@@ -6735,7 +7139,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\trun_again\x18\x02 \x01(\bR\brunAgain\x12\x14\n" +
 	"\x05exact\x18\x03 \x01(\bR\x05exact\"\f\n" +
 	"\n" +
-	"JoinResult\"%\n" +
+	"JoinResult\"K\n" +
+	"\x12DeletePrefixResult\x12\x18\n" +
+	"\adeleted\x18\x01 \x01(\x04R\adeleted\x12\x1b\n" +
+	"\tnext_page\x18\x02 \x01(\fR\bnextPage\"%\n" +
 	"\vTouchResult\x12\x16\n" +
 	"\x06exists\x18\x01 \x01(\bR\x06exists\"V\n" +
 	"\n" +
@@ -6842,7 +7249,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12.\n" +
 	"\aversion\x18\x03 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12-\n" +
 	"\x05typed\x18\x04 \x01(\v2\x17.latitude.v1.TypedValueR\x05typed\x12+\n" +
-	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\xd0\x02\n" +
+	"\x06expiry\x18\x05 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"\xb3\x03\n" +
 	"\fWatchRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x15\n" +
@@ -6854,7 +7261,10 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05token\x18\b \x01(\fR\x05token\x12'\n" +
 	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgress\x126\n" +
 	"\x17pass_stuck_transactions\x18\n" +
-	" \x01(\bR\x15passStuckTransactionsB\x06\n" +
+	" \x01(\bR\x15passStuckTransactions\x12!\n" +
+	"\fevery_change\x18\v \x01(\bR\veveryChange\x12\x19\n" +
+	"\bsince_ms\x18\f \x01(\x04R\asinceMs\x12#\n" +
+	"\rdeleted_after\x18\r \x01(\x06R\fdeletedAfterB\x06\n" +
 	"\x04_end\"\x8a\x03\n" +
 	"\n" +
 	"WatchFrame\x12*\n" +
@@ -6879,7 +7289,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04Span\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01B\x06\n" +
-	"\x04_end\"\xb8\x02\n" +
+	"\x04_end\"\xeb\x02\n" +
 	"\x05Event\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.latitude.v1.EventKindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x15\n" +
@@ -6889,8 +7299,19 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\aversion\x18\x06 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12+\n" +
 	"\x06expiry\x18\a \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\x12\x18\n" +
 	"\achanged\x18\b \x01(\x06R\achanged\x12\x16\n" +
-	"\x06merged\x18\t \x01(\bR\x06mergedB\x06\n" +
-	"\x04_end\"@\n" +
+	"\x06merged\x18\t \x01(\bR\x06merged\x121\n" +
+	"\x06detail\x18\n" +
+	" \x01(\v2\x19.latitude.v1.ChangeDetailR\x06detailB\x06\n" +
+	"\x04_end\"g\n" +
+	"\fChangeDetail\x12'\n" +
+	"\x03old\x18\x01 \x01(\v2\x15.latitude.v1.OldValueR\x03old\x12\x18\n" +
+	"\apartial\x18\x02 \x01(\bR\apartial\x12\x14\n" +
+	"\x05index\x18\x03 \x01(\rR\x05index\"\xac\x01\n" +
+	"\bOldValue\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\fR\x05value\x12-\n" +
+	"\x05typed\x18\x02 \x01(\v2\x17.latitude.v1.TypedValueR\x05typed\x12.\n" +
+	"\aversion\x18\x03 \x01(\v2\x14.latitude.v1.VersionR\aversion\x12+\n" +
+	"\x06expiry\x18\x04 \x01(\v2\x13.latitude.v1.ExpiryR\x06expiry\"@\n" +
 	"\fBatchRequest\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.latitude.v1.CommandR\bcommands\":\n" +
 	"\n" +
@@ -6907,7 +7328,7 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x04part\x18\x03 \x01(\fR\x04part\x12\x1b\n" +
 	"\tlast_part\x18\x04 \x01(\bR\blastPart\"&\n" +
 	"\fHelloRequest\x12\x16\n" +
-	"\x06region\x18\x01 \x01(\tR\x06region\"\xb7\x02\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\"\xea\x02\n" +
 	"\n" +
 	"HelloReply\x12\x1d\n" +
 	"\n" +
@@ -6922,7 +7343,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"notServing\x12#\n" +
 	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\x12#\n" +
 	"\rsession_slots\x18\n" +
-	" \x01(\rR\fsessionSlots\"\x8e\x01\n" +
+	" \x01(\rR\fsessionSlots\x121\n" +
+	"\x14reachable_neighbours\x18\v \x03(\rR\x13reachableNeighbours\"\x8e\x01\n" +
 	"\rLocateRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x15\n" +
@@ -6965,7 +7387,8 @@ const file_latitude_v1_latitude_proto_rawDesc = "" +
 	"\x05Hello\x12\x19.latitude.v1.HelloRequest\x1a\x17.latitude.v1.HelloReply\x12>\n" +
 	"\x06Locate\x12\x1a.latitude.v1.LocateRequest\x1a\x18.latitude.v1.LocateReply2C\n" +
 	"\aLimiter\x128\n" +
-	"\x04Take\x12\x18.latitude.v1.TakeRequest\x1a\x16.latitude.v1.TakeReplyb\x06proto3"
+	"\x04Take\x12\x18.latitude.v1.TakeRequest\x1a\x16.latitude.v1.TakeReplyB\x1e\n" +
+	"\vlatitude.v1B\rLatitudeProtoP\x01b\x06proto3"
 
 var (
 	file_latitude_v1_latitude_proto_rawDescOnce sync.Once
@@ -6980,7 +7403,7 @@ func file_latitude_v1_latitude_proto_rawDescGZIP() []byte {
 }
 
 var file_latitude_v1_latitude_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_latitude_v1_latitude_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_latitude_v1_latitude_proto_goTypes = []any{
 	(EventKind)(0),              // 0: latitude.v1.EventKind
 	(*TakeRequest)(nil),         // 1: latitude.v1.TakeRequest
@@ -6991,215 +7414,229 @@ var file_latitude_v1_latitude_proto_goTypes = []any{
 	(*GetMany)(nil),             // 6: latitude.v1.GetMany
 	(*Put)(nil),                 // 7: latitude.v1.Put
 	(*Delete)(nil),              // 8: latitude.v1.Delete
-	(*CompareAndSet)(nil),       // 9: latitude.v1.CompareAndSet
-	(*Scan)(nil),                // 10: latitude.v1.Scan
-	(*Query)(nil),               // 11: latitude.v1.Query
-	(*Reduction)(nil),           // 12: latitude.v1.Reduction
-	(*CounterAdd)(nil),          // 13: latitude.v1.CounterAdd
-	(*CounterReset)(nil),        // 14: latitude.v1.CounterReset
-	(*SetAdd)(nil),              // 15: latitude.v1.SetAdd
-	(*SetRemove)(nil),           // 16: latitude.v1.SetRemove
-	(*MapPut)(nil),              // 17: latitude.v1.MapPut
-	(*MapRemove)(nil),           // 18: latitude.v1.MapRemove
-	(*FlagEnable)(nil),          // 19: latitude.v1.FlagEnable
-	(*FlagDisable)(nil),         // 20: latitude.v1.FlagDisable
-	(*Touch)(nil),               // 21: latitude.v1.Touch
-	(*Persist)(nil),             // 22: latitude.v1.Persist
-	(*Edit)(nil),                // 23: latitude.v1.Edit
-	(*GetPart)(nil),             // 24: latitude.v1.GetPart
-	(*Transact)(nil),            // 25: latitude.v1.Transact
-	(*Condition)(nil),           // 26: latitude.v1.Condition
-	(*SpanMark)(nil),            // 27: latitude.v1.SpanMark
-	(*TransactWrite)(nil),       // 28: latitude.v1.TransactWrite
-	(*Commit)(nil),              // 29: latitude.v1.Commit
-	(*CommitCondition)(nil),     // 30: latitude.v1.CommitCondition
-	(*CommitWrite)(nil),         // 31: latitude.v1.CommitWrite
-	(*Lock)(nil),                // 32: latitude.v1.Lock
-	(*RenewLock)(nil),           // 33: latitude.v1.RenewLock
-	(*Unlock)(nil),              // 34: latitude.v1.Unlock
-	(*Reply)(nil),               // 35: latitude.v1.Reply
-	(*MomentReply)(nil),         // 36: latitude.v1.MomentReply
-	(*JoinResult)(nil),          // 37: latitude.v1.JoinResult
-	(*TouchResult)(nil),         // 38: latitude.v1.TouchResult
-	(*EditResult)(nil),          // 39: latitude.v1.EditResult
-	(*GetPartResult)(nil),       // 40: latitude.v1.GetPartResult
-	(*GetResult)(nil),           // 41: latitude.v1.GetResult
-	(*Expiry)(nil),              // 42: latitude.v1.Expiry
-	(*GetManyResult)(nil),       // 43: latitude.v1.GetManyResult
-	(*TransactResult)(nil),      // 44: latitude.v1.TransactResult
-	(*CommitResult)(nil),        // 45: latitude.v1.CommitResult
-	(*LockResult)(nil),          // 46: latitude.v1.LockResult
-	(*TypedValue)(nil),          // 47: latitude.v1.TypedValue
-	(*Elements)(nil),            // 48: latitude.v1.Elements
-	(*Fields)(nil),              // 49: latitude.v1.Fields
-	(*Field)(nil),               // 50: latitude.v1.Field
-	(*Siblings)(nil),            // 51: latitude.v1.Siblings
-	(*Sibling)(nil),             // 52: latitude.v1.Sibling
-	(*WriteResult)(nil),         // 53: latitude.v1.WriteResult
-	(*CounterAddResult)(nil),    // 54: latitude.v1.CounterAddResult
-	(*CompareAndSetResult)(nil), // 55: latitude.v1.CompareAndSetResult
-	(*ScanResult)(nil),          // 56: latitude.v1.ScanResult
-	(*Aggregate)(nil),           // 57: latitude.v1.Aggregate
-	(*Number)(nil),              // 58: latitude.v1.Number
-	(*Ranked)(nil),              // 59: latitude.v1.Ranked
-	(*Row)(nil),                 // 60: latitude.v1.Row
-	(*WatchRequest)(nil),        // 61: latitude.v1.WatchRequest
-	(*WatchFrame)(nil),          // 62: latitude.v1.WatchFrame
-	(*PassedTransaction)(nil),   // 63: latitude.v1.PassedTransaction
-	(*Span)(nil),                // 64: latitude.v1.Span
-	(*Event)(nil),               // 65: latitude.v1.Event
-	(*BatchRequest)(nil),        // 66: latitude.v1.BatchRequest
-	(*BatchReply)(nil),          // 67: latitude.v1.BatchReply
-	(*CommandFrame)(nil),        // 68: latitude.v1.CommandFrame
-	(*ReplyFrame)(nil),          // 69: latitude.v1.ReplyFrame
-	(*HelloRequest)(nil),        // 70: latitude.v1.HelloRequest
-	(*HelloReply)(nil),          // 71: latitude.v1.HelloReply
-	(*LocateRequest)(nil),       // 72: latitude.v1.LocateRequest
-	(*LocateReply)(nil),         // 73: latitude.v1.LocateReply
-	(*RangeLocation)(nil),       // 74: latitude.v1.RangeLocation
-	(*NodeLocation)(nil),        // 75: latitude.v1.NodeLocation
-	(*Rate)(nil),                // 76: latitude.v1.Rate
-	(Level)(0),                  // 77: latitude.v1.Level
-	(*OperationId)(nil),         // 78: latitude.v1.OperationId
-	(ReceiptDetail)(0),          // 79: latitude.v1.ReceiptDetail
-	(*Version)(nil),             // 80: latitude.v1.Version
-	(*Receipt)(nil),             // 81: latitude.v1.Receipt
-	(*Error)(nil),               // 82: latitude.v1.Error
+	(*DeletePrefix)(nil),        // 9: latitude.v1.DeletePrefix
+	(*CompareAndSet)(nil),       // 10: latitude.v1.CompareAndSet
+	(*Scan)(nil),                // 11: latitude.v1.Scan
+	(*Query)(nil),               // 12: latitude.v1.Query
+	(*Reduction)(nil),           // 13: latitude.v1.Reduction
+	(*CounterAdd)(nil),          // 14: latitude.v1.CounterAdd
+	(*CounterReset)(nil),        // 15: latitude.v1.CounterReset
+	(*SetAdd)(nil),              // 16: latitude.v1.SetAdd
+	(*SetRemove)(nil),           // 17: latitude.v1.SetRemove
+	(*MapPut)(nil),              // 18: latitude.v1.MapPut
+	(*MapRemove)(nil),           // 19: latitude.v1.MapRemove
+	(*FlagEnable)(nil),          // 20: latitude.v1.FlagEnable
+	(*FlagDisable)(nil),         // 21: latitude.v1.FlagDisable
+	(*Touch)(nil),               // 22: latitude.v1.Touch
+	(*Persist)(nil),             // 23: latitude.v1.Persist
+	(*Edit)(nil),                // 24: latitude.v1.Edit
+	(*GetPart)(nil),             // 25: latitude.v1.GetPart
+	(*Transact)(nil),            // 26: latitude.v1.Transact
+	(*Condition)(nil),           // 27: latitude.v1.Condition
+	(*SpanMark)(nil),            // 28: latitude.v1.SpanMark
+	(*TransactWrite)(nil),       // 29: latitude.v1.TransactWrite
+	(*Commit)(nil),              // 30: latitude.v1.Commit
+	(*CommitCondition)(nil),     // 31: latitude.v1.CommitCondition
+	(*CommitWrite)(nil),         // 32: latitude.v1.CommitWrite
+	(*Lock)(nil),                // 33: latitude.v1.Lock
+	(*RenewLock)(nil),           // 34: latitude.v1.RenewLock
+	(*Unlock)(nil),              // 35: latitude.v1.Unlock
+	(*Reply)(nil),               // 36: latitude.v1.Reply
+	(*MomentReply)(nil),         // 37: latitude.v1.MomentReply
+	(*JoinResult)(nil),          // 38: latitude.v1.JoinResult
+	(*DeletePrefixResult)(nil),  // 39: latitude.v1.DeletePrefixResult
+	(*TouchResult)(nil),         // 40: latitude.v1.TouchResult
+	(*EditResult)(nil),          // 41: latitude.v1.EditResult
+	(*GetPartResult)(nil),       // 42: latitude.v1.GetPartResult
+	(*GetResult)(nil),           // 43: latitude.v1.GetResult
+	(*Expiry)(nil),              // 44: latitude.v1.Expiry
+	(*GetManyResult)(nil),       // 45: latitude.v1.GetManyResult
+	(*TransactResult)(nil),      // 46: latitude.v1.TransactResult
+	(*CommitResult)(nil),        // 47: latitude.v1.CommitResult
+	(*LockResult)(nil),          // 48: latitude.v1.LockResult
+	(*TypedValue)(nil),          // 49: latitude.v1.TypedValue
+	(*Elements)(nil),            // 50: latitude.v1.Elements
+	(*Fields)(nil),              // 51: latitude.v1.Fields
+	(*Field)(nil),               // 52: latitude.v1.Field
+	(*Siblings)(nil),            // 53: latitude.v1.Siblings
+	(*Sibling)(nil),             // 54: latitude.v1.Sibling
+	(*WriteResult)(nil),         // 55: latitude.v1.WriteResult
+	(*CounterAddResult)(nil),    // 56: latitude.v1.CounterAddResult
+	(*CompareAndSetResult)(nil), // 57: latitude.v1.CompareAndSetResult
+	(*ScanResult)(nil),          // 58: latitude.v1.ScanResult
+	(*Aggregate)(nil),           // 59: latitude.v1.Aggregate
+	(*Number)(nil),              // 60: latitude.v1.Number
+	(*Ranked)(nil),              // 61: latitude.v1.Ranked
+	(*Row)(nil),                 // 62: latitude.v1.Row
+	(*WatchRequest)(nil),        // 63: latitude.v1.WatchRequest
+	(*WatchFrame)(nil),          // 64: latitude.v1.WatchFrame
+	(*PassedTransaction)(nil),   // 65: latitude.v1.PassedTransaction
+	(*Span)(nil),                // 66: latitude.v1.Span
+	(*Event)(nil),               // 67: latitude.v1.Event
+	(*ChangeDetail)(nil),        // 68: latitude.v1.ChangeDetail
+	(*OldValue)(nil),            // 69: latitude.v1.OldValue
+	(*BatchRequest)(nil),        // 70: latitude.v1.BatchRequest
+	(*BatchReply)(nil),          // 71: latitude.v1.BatchReply
+	(*CommandFrame)(nil),        // 72: latitude.v1.CommandFrame
+	(*ReplyFrame)(nil),          // 73: latitude.v1.ReplyFrame
+	(*HelloRequest)(nil),        // 74: latitude.v1.HelloRequest
+	(*HelloReply)(nil),          // 75: latitude.v1.HelloReply
+	(*LocateRequest)(nil),       // 76: latitude.v1.LocateRequest
+	(*LocateReply)(nil),         // 77: latitude.v1.LocateReply
+	(*RangeLocation)(nil),       // 78: latitude.v1.RangeLocation
+	(*NodeLocation)(nil),        // 79: latitude.v1.NodeLocation
+	(*Rate)(nil),                // 80: latitude.v1.Rate
+	(Level)(0),                  // 81: latitude.v1.Level
+	(*OperationId)(nil),         // 82: latitude.v1.OperationId
+	(ReceiptDetail)(0),          // 83: latitude.v1.ReceiptDetail
+	(*Version)(nil),             // 84: latitude.v1.Version
+	(*Receipt)(nil),             // 85: latitude.v1.Receipt
+	(*Error)(nil),               // 86: latitude.v1.Error
 }
 var file_latitude_v1_latitude_proto_depIdxs = []int32{
-	76,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
-	77,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
-	77,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
-	78,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
-	79,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
+	80,  // 0: latitude.v1.TakeRequest.rate:type_name -> latitude.v1.Rate
+	81,  // 1: latitude.v1.Command.level:type_name -> latitude.v1.Level
+	81,  // 2: latitude.v1.Command.accept:type_name -> latitude.v1.Level
+	82,  // 3: latitude.v1.Command.id:type_name -> latitude.v1.OperationId
+	83,  // 4: latitude.v1.Command.receipt:type_name -> latitude.v1.ReceiptDetail
 	5,   // 5: latitude.v1.Command.get:type_name -> latitude.v1.Get
 	7,   // 6: latitude.v1.Command.put:type_name -> latitude.v1.Put
 	8,   // 7: latitude.v1.Command.delete:type_name -> latitude.v1.Delete
-	9,   // 8: latitude.v1.Command.compare_and_set:type_name -> latitude.v1.CompareAndSet
-	10,  // 9: latitude.v1.Command.scan:type_name -> latitude.v1.Scan
-	13,  // 10: latitude.v1.Command.counter_add:type_name -> latitude.v1.CounterAdd
-	14,  // 11: latitude.v1.Command.counter_reset:type_name -> latitude.v1.CounterReset
-	15,  // 12: latitude.v1.Command.set_add:type_name -> latitude.v1.SetAdd
-	16,  // 13: latitude.v1.Command.set_remove:type_name -> latitude.v1.SetRemove
-	17,  // 14: latitude.v1.Command.map_put:type_name -> latitude.v1.MapPut
-	18,  // 15: latitude.v1.Command.map_remove:type_name -> latitude.v1.MapRemove
-	19,  // 16: latitude.v1.Command.flag_enable:type_name -> latitude.v1.FlagEnable
-	20,  // 17: latitude.v1.Command.flag_disable:type_name -> latitude.v1.FlagDisable
+	10,  // 8: latitude.v1.Command.compare_and_set:type_name -> latitude.v1.CompareAndSet
+	11,  // 9: latitude.v1.Command.scan:type_name -> latitude.v1.Scan
+	14,  // 10: latitude.v1.Command.counter_add:type_name -> latitude.v1.CounterAdd
+	15,  // 11: latitude.v1.Command.counter_reset:type_name -> latitude.v1.CounterReset
+	16,  // 12: latitude.v1.Command.set_add:type_name -> latitude.v1.SetAdd
+	17,  // 13: latitude.v1.Command.set_remove:type_name -> latitude.v1.SetRemove
+	18,  // 14: latitude.v1.Command.map_put:type_name -> latitude.v1.MapPut
+	19,  // 15: latitude.v1.Command.map_remove:type_name -> latitude.v1.MapRemove
+	20,  // 16: latitude.v1.Command.flag_enable:type_name -> latitude.v1.FlagEnable
+	21,  // 17: latitude.v1.Command.flag_disable:type_name -> latitude.v1.FlagDisable
 	6,   // 18: latitude.v1.Command.get_many:type_name -> latitude.v1.GetMany
-	25,  // 19: latitude.v1.Command.transact:type_name -> latitude.v1.Transact
-	32,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
-	33,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
-	34,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
+	26,  // 19: latitude.v1.Command.transact:type_name -> latitude.v1.Transact
+	33,  // 20: latitude.v1.Command.lock:type_name -> latitude.v1.Lock
+	34,  // 21: latitude.v1.Command.renew_lock:type_name -> latitude.v1.RenewLock
+	35,  // 22: latitude.v1.Command.unlock:type_name -> latitude.v1.Unlock
 	4,   // 23: latitude.v1.Command.join:type_name -> latitude.v1.Join
-	11,  // 24: latitude.v1.Command.query:type_name -> latitude.v1.Query
-	21,  // 25: latitude.v1.Command.touch:type_name -> latitude.v1.Touch
-	22,  // 26: latitude.v1.Command.persist:type_name -> latitude.v1.Persist
-	23,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
-	24,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
-	29,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
-	80,  // 30: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
-	10,  // 31: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
-	12,  // 32: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
-	50,  // 33: latitude.v1.Edit.put:type_name -> latitude.v1.Field
-	26,  // 34: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
-	28,  // 35: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
-	80,  // 36: latitude.v1.Condition.version:type_name -> latitude.v1.Version
-	27,  // 37: latitude.v1.Condition.span:type_name -> latitude.v1.SpanMark
-	7,   // 38: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
-	8,   // 39: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
-	13,  // 40: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
-	14,  // 41: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
-	15,  // 42: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
-	16,  // 43: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
-	17,  // 44: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
-	18,  // 45: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
-	19,  // 46: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
-	20,  // 47: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
-	23,  // 48: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
-	30,  // 49: latitude.v1.Commit.conditions:type_name -> latitude.v1.CommitCondition
-	31,  // 50: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
-	26,  // 51: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
-	28,  // 52: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
-	81,  // 53: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
-	36,  // 54: latitude.v1.Reply.moment:type_name -> latitude.v1.MomentReply
-	41,  // 55: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
-	53,  // 56: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
-	55,  // 57: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
-	56,  // 58: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
-	54,  // 59: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
-	43,  // 60: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
-	44,  // 61: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
-	46,  // 62: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
-	37,  // 63: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
-	38,  // 64: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
-	39,  // 65: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
-	40,  // 66: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
-	45,  // 67: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
-	82,  // 68: latitude.v1.Reply.error:type_name -> latitude.v1.Error
-	80,  // 69: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
-	47,  // 70: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
-	80,  // 71: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
-	42,  // 72: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
-	80,  // 73: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
-	47,  // 74: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
-	42,  // 75: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
-	41,  // 76: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
-	80,  // 77: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
-	80,  // 78: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
-	48,  // 79: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
-	49,  // 80: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
-	51,  // 81: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
-	50,  // 82: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
-	52,  // 83: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
-	80,  // 84: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
-	80,  // 85: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
-	80,  // 86: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
-	80,  // 87: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
-	60,  // 88: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
-	57,  // 89: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
-	27,  // 90: latitude.v1.ScanResult.marks:type_name -> latitude.v1.SpanMark
-	58,  // 91: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
-	58,  // 92: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
-	58,  // 93: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
-	59,  // 94: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
-	58,  // 95: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
-	80,  // 96: latitude.v1.Row.version:type_name -> latitude.v1.Version
-	47,  // 97: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
-	42,  // 98: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
-	77,  // 99: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
-	65,  // 100: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
-	64,  // 101: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
-	63,  // 102: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
-	0,   // 103: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
-	47,  // 104: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
-	80,  // 105: latitude.v1.Event.version:type_name -> latitude.v1.Version
-	42,  // 106: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
-	3,   // 107: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
-	35,  // 108: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
-	3,   // 109: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
-	35,  // 110: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
-	77,  // 111: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
-	74,  // 112: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
-	75,  // 113: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
-	3,   // 114: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
-	66,  // 115: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
-	68,  // 116: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
-	61,  // 117: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
-	70,  // 118: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
-	72,  // 119: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
-	1,   // 120: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
-	35,  // 121: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
-	67,  // 122: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
-	69,  // 123: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
-	62,  // 124: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
-	71,  // 125: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
-	73,  // 126: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
-	2,   // 127: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
-	121, // [121:128] is the sub-list for method output_type
-	114, // [114:121] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	12,  // 24: latitude.v1.Command.query:type_name -> latitude.v1.Query
+	22,  // 25: latitude.v1.Command.touch:type_name -> latitude.v1.Touch
+	23,  // 26: latitude.v1.Command.persist:type_name -> latitude.v1.Persist
+	24,  // 27: latitude.v1.Command.edit:type_name -> latitude.v1.Edit
+	25,  // 28: latitude.v1.Command.get_part:type_name -> latitude.v1.GetPart
+	30,  // 29: latitude.v1.Command.commit:type_name -> latitude.v1.Commit
+	9,   // 30: latitude.v1.Command.delete_prefix:type_name -> latitude.v1.DeletePrefix
+	7,   // 31: latitude.v1.Command.put_keeping_expiry:type_name -> latitude.v1.Put
+	10,  // 32: latitude.v1.Command.compare_and_set_keeping_expiry:type_name -> latitude.v1.CompareAndSet
+	84,  // 33: latitude.v1.CompareAndSet.version:type_name -> latitude.v1.Version
+	11,  // 34: latitude.v1.Query.scan:type_name -> latitude.v1.Scan
+	13,  // 35: latitude.v1.Query.reduce:type_name -> latitude.v1.Reduction
+	52,  // 36: latitude.v1.Edit.put:type_name -> latitude.v1.Field
+	27,  // 37: latitude.v1.Transact.conditions:type_name -> latitude.v1.Condition
+	29,  // 38: latitude.v1.Transact.writes:type_name -> latitude.v1.TransactWrite
+	84,  // 39: latitude.v1.Condition.version:type_name -> latitude.v1.Version
+	28,  // 40: latitude.v1.Condition.span:type_name -> latitude.v1.SpanMark
+	7,   // 41: latitude.v1.TransactWrite.put:type_name -> latitude.v1.Put
+	8,   // 42: latitude.v1.TransactWrite.delete:type_name -> latitude.v1.Delete
+	14,  // 43: latitude.v1.TransactWrite.counter_add:type_name -> latitude.v1.CounterAdd
+	15,  // 44: latitude.v1.TransactWrite.counter_reset:type_name -> latitude.v1.CounterReset
+	16,  // 45: latitude.v1.TransactWrite.set_add:type_name -> latitude.v1.SetAdd
+	17,  // 46: latitude.v1.TransactWrite.set_remove:type_name -> latitude.v1.SetRemove
+	18,  // 47: latitude.v1.TransactWrite.map_put:type_name -> latitude.v1.MapPut
+	19,  // 48: latitude.v1.TransactWrite.map_remove:type_name -> latitude.v1.MapRemove
+	20,  // 49: latitude.v1.TransactWrite.flag_enable:type_name -> latitude.v1.FlagEnable
+	21,  // 50: latitude.v1.TransactWrite.flag_disable:type_name -> latitude.v1.FlagDisable
+	24,  // 51: latitude.v1.TransactWrite.edit:type_name -> latitude.v1.Edit
+	7,   // 52: latitude.v1.TransactWrite.put_keeping_expiry:type_name -> latitude.v1.Put
+	31,  // 53: latitude.v1.Commit.conditions:type_name -> latitude.v1.CommitCondition
+	32,  // 54: latitude.v1.Commit.writes:type_name -> latitude.v1.CommitWrite
+	27,  // 55: latitude.v1.CommitCondition.condition:type_name -> latitude.v1.Condition
+	29,  // 56: latitude.v1.CommitWrite.write:type_name -> latitude.v1.TransactWrite
+	85,  // 57: latitude.v1.Reply.receipt:type_name -> latitude.v1.Receipt
+	37,  // 58: latitude.v1.Reply.moment:type_name -> latitude.v1.MomentReply
+	43,  // 59: latitude.v1.Reply.get:type_name -> latitude.v1.GetResult
+	55,  // 60: latitude.v1.Reply.write:type_name -> latitude.v1.WriteResult
+	57,  // 61: latitude.v1.Reply.compare_and_set:type_name -> latitude.v1.CompareAndSetResult
+	58,  // 62: latitude.v1.Reply.scan:type_name -> latitude.v1.ScanResult
+	56,  // 63: latitude.v1.Reply.counter_add:type_name -> latitude.v1.CounterAddResult
+	45,  // 64: latitude.v1.Reply.get_many:type_name -> latitude.v1.GetManyResult
+	46,  // 65: latitude.v1.Reply.transact:type_name -> latitude.v1.TransactResult
+	48,  // 66: latitude.v1.Reply.lock:type_name -> latitude.v1.LockResult
+	38,  // 67: latitude.v1.Reply.join:type_name -> latitude.v1.JoinResult
+	40,  // 68: latitude.v1.Reply.touch:type_name -> latitude.v1.TouchResult
+	41,  // 69: latitude.v1.Reply.edit:type_name -> latitude.v1.EditResult
+	42,  // 70: latitude.v1.Reply.get_part:type_name -> latitude.v1.GetPartResult
+	47,  // 71: latitude.v1.Reply.commit:type_name -> latitude.v1.CommitResult
+	39,  // 72: latitude.v1.Reply.delete_prefix:type_name -> latitude.v1.DeletePrefixResult
+	86,  // 73: latitude.v1.Reply.error:type_name -> latitude.v1.Error
+	84,  // 74: latitude.v1.EditResult.version:type_name -> latitude.v1.Version
+	49,  // 75: latitude.v1.GetPartResult.found:type_name -> latitude.v1.TypedValue
+	84,  // 76: latitude.v1.GetPartResult.version:type_name -> latitude.v1.Version
+	44,  // 77: latitude.v1.GetPartResult.expiry:type_name -> latitude.v1.Expiry
+	84,  // 78: latitude.v1.GetResult.version:type_name -> latitude.v1.Version
+	49,  // 79: latitude.v1.GetResult.typed:type_name -> latitude.v1.TypedValue
+	44,  // 80: latitude.v1.GetResult.expiry:type_name -> latitude.v1.Expiry
+	43,  // 81: latitude.v1.GetManyResult.results:type_name -> latitude.v1.GetResult
+	84,  // 82: latitude.v1.TransactResult.version:type_name -> latitude.v1.Version
+	84,  // 83: latitude.v1.CommitResult.version:type_name -> latitude.v1.Version
+	50,  // 84: latitude.v1.TypedValue.set:type_name -> latitude.v1.Elements
+	51,  // 85: latitude.v1.TypedValue.map:type_name -> latitude.v1.Fields
+	53,  // 86: latitude.v1.TypedValue.siblings:type_name -> latitude.v1.Siblings
+	52,  // 87: latitude.v1.Fields.fields:type_name -> latitude.v1.Field
+	54,  // 88: latitude.v1.Siblings.siblings:type_name -> latitude.v1.Sibling
+	84,  // 89: latitude.v1.Sibling.version:type_name -> latitude.v1.Version
+	84,  // 90: latitude.v1.WriteResult.version:type_name -> latitude.v1.Version
+	84,  // 91: latitude.v1.CounterAddResult.version:type_name -> latitude.v1.Version
+	84,  // 92: latitude.v1.CompareAndSetResult.version:type_name -> latitude.v1.Version
+	62,  // 93: latitude.v1.ScanResult.rows:type_name -> latitude.v1.Row
+	59,  // 94: latitude.v1.ScanResult.aggregate:type_name -> latitude.v1.Aggregate
+	28,  // 95: latitude.v1.ScanResult.marks:type_name -> latitude.v1.SpanMark
+	60,  // 96: latitude.v1.Aggregate.sum:type_name -> latitude.v1.Number
+	60,  // 97: latitude.v1.Aggregate.min:type_name -> latitude.v1.Number
+	60,  // 98: latitude.v1.Aggregate.max:type_name -> latitude.v1.Number
+	61,  // 99: latitude.v1.Aggregate.top:type_name -> latitude.v1.Ranked
+	60,  // 100: latitude.v1.Ranked.number:type_name -> latitude.v1.Number
+	84,  // 101: latitude.v1.Row.version:type_name -> latitude.v1.Version
+	49,  // 102: latitude.v1.Row.typed:type_name -> latitude.v1.TypedValue
+	44,  // 103: latitude.v1.Row.expiry:type_name -> latitude.v1.Expiry
+	81,  // 104: latitude.v1.WatchRequest.level:type_name -> latitude.v1.Level
+	67,  // 105: latitude.v1.WatchFrame.events:type_name -> latitude.v1.Event
+	66,  // 106: latitude.v1.WatchFrame.stalled:type_name -> latitude.v1.Span
+	65,  // 107: latitude.v1.WatchFrame.passed:type_name -> latitude.v1.PassedTransaction
+	0,   // 108: latitude.v1.Event.kind:type_name -> latitude.v1.EventKind
+	49,  // 109: latitude.v1.Event.typed:type_name -> latitude.v1.TypedValue
+	84,  // 110: latitude.v1.Event.version:type_name -> latitude.v1.Version
+	44,  // 111: latitude.v1.Event.expiry:type_name -> latitude.v1.Expiry
+	68,  // 112: latitude.v1.Event.detail:type_name -> latitude.v1.ChangeDetail
+	69,  // 113: latitude.v1.ChangeDetail.old:type_name -> latitude.v1.OldValue
+	49,  // 114: latitude.v1.OldValue.typed:type_name -> latitude.v1.TypedValue
+	84,  // 115: latitude.v1.OldValue.version:type_name -> latitude.v1.Version
+	44,  // 116: latitude.v1.OldValue.expiry:type_name -> latitude.v1.Expiry
+	3,   // 117: latitude.v1.BatchRequest.commands:type_name -> latitude.v1.Command
+	36,  // 118: latitude.v1.BatchReply.replies:type_name -> latitude.v1.Reply
+	3,   // 119: latitude.v1.CommandFrame.commands:type_name -> latitude.v1.Command
+	36,  // 120: latitude.v1.ReplyFrame.replies:type_name -> latitude.v1.Reply
+	81,  // 121: latitude.v1.LocateReply.default_level:type_name -> latitude.v1.Level
+	78,  // 122: latitude.v1.LocateReply.ranges:type_name -> latitude.v1.RangeLocation
+	79,  // 123: latitude.v1.LocateReply.nodes:type_name -> latitude.v1.NodeLocation
+	3,   // 124: latitude.v1.Latitude.Execute:input_type -> latitude.v1.Command
+	70,  // 125: latitude.v1.Latitude.Batch:input_type -> latitude.v1.BatchRequest
+	72,  // 126: latitude.v1.Latitude.Stream:input_type -> latitude.v1.CommandFrame
+	63,  // 127: latitude.v1.Latitude.Watch:input_type -> latitude.v1.WatchRequest
+	74,  // 128: latitude.v1.Latitude.Hello:input_type -> latitude.v1.HelloRequest
+	76,  // 129: latitude.v1.Latitude.Locate:input_type -> latitude.v1.LocateRequest
+	1,   // 130: latitude.v1.Limiter.Take:input_type -> latitude.v1.TakeRequest
+	36,  // 131: latitude.v1.Latitude.Execute:output_type -> latitude.v1.Reply
+	71,  // 132: latitude.v1.Latitude.Batch:output_type -> latitude.v1.BatchReply
+	73,  // 133: latitude.v1.Latitude.Stream:output_type -> latitude.v1.ReplyFrame
+	64,  // 134: latitude.v1.Latitude.Watch:output_type -> latitude.v1.WatchFrame
+	75,  // 135: latitude.v1.Latitude.Hello:output_type -> latitude.v1.HelloReply
+	77,  // 136: latitude.v1.Latitude.Locate:output_type -> latitude.v1.LocateReply
+	2,   // 137: latitude.v1.Limiter.Take:output_type -> latitude.v1.TakeReply
+	131, // [131:138] is the sub-list for method output_type
+	124, // [124:131] is the sub-list for method input_type
+	124, // [124:124] is the sub-list for extension type_name
+	124, // [124:124] is the sub-list for extension extendee
+	0,   // [0:124] is the sub-list for field type_name
 }
 
 func init() { file_latitude_v1_latitude_proto_init() }
@@ -7234,24 +7671,27 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Command_Edit)(nil),
 		(*Command_GetPart)(nil),
 		(*Command_Commit)(nil),
+		(*Command_DeletePrefix)(nil),
+		(*Command_PutKeepingExpiry)(nil),
+		(*Command_CompareAndSetKeepingExpiry)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[8].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[9].OneofWrappers = []any{
 		(*CompareAndSet_Absent)(nil),
 		(*CompareAndSet_Value)(nil),
 		(*CompareAndSet_Version)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[9].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[11].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[10].OneofWrappers = []any{}
 	file_latitude_v1_latitude_proto_msgTypes[12].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[25].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[13].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[26].OneofWrappers = []any{
 		(*Condition_Exists)(nil),
 		(*Condition_Value)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Changed)(nil),
 		(*Condition_Span)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[26].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[27].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[27].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[28].OneofWrappers = []any{
 		(*TransactWrite_Put)(nil),
 		(*TransactWrite_Delete)(nil),
 		(*TransactWrite_CounterAdd)(nil),
@@ -7263,8 +7703,9 @@ func file_latitude_v1_latitude_proto_init() {
 		(*TransactWrite_FlagEnable)(nil),
 		(*TransactWrite_FlagDisable)(nil),
 		(*TransactWrite_Edit)(nil),
+		(*TransactWrite_PutKeepingExpiry)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[34].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[35].OneofWrappers = []any{
 		(*Reply_Get)(nil),
 		(*Reply_Write)(nil),
 		(*Reply_CompareAndSet)(nil),
@@ -7278,38 +7719,39 @@ func file_latitude_v1_latitude_proto_init() {
 		(*Reply_Edit)(nil),
 		(*Reply_GetPart)(nil),
 		(*Reply_Commit)(nil),
+		(*Reply_DeletePrefix)(nil),
 		(*Reply_Error)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[40].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[44].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[42].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[46].OneofWrappers = []any{
 		(*CommitResult_FailedCondition)(nil),
 		(*CommitResult_FailedBound)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[46].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[48].OneofWrappers = []any{
 		(*TypedValue_Counter)(nil),
 		(*TypedValue_Set)(nil),
 		(*TypedValue_Map)(nil),
 		(*TypedValue_Flag)(nil),
 		(*TypedValue_Siblings)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[53].OneofWrappers = []any{}
 	file_latitude_v1_latitude_proto_msgTypes[55].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[57].OneofWrappers = []any{
+	file_latitude_v1_latitude_proto_msgTypes[57].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[59].OneofWrappers = []any{
 		(*Number_Integer)(nil),
 		(*Number_Real)(nil),
 	}
-	file_latitude_v1_latitude_proto_msgTypes[60].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[63].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[64].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[71].OneofWrappers = []any{}
-	file_latitude_v1_latitude_proto_msgTypes[73].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[62].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[65].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[66].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[75].OneofWrappers = []any{}
+	file_latitude_v1_latitude_proto_msgTypes[77].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_latitude_v1_latitude_proto_rawDesc), len(file_latitude_v1_latitude_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

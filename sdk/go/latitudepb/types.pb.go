@@ -1546,7 +1546,9 @@ const file_latitude_v1_types_proto_rawDesc = "" +
 	"\aOutcome\x12\x17\n" +
 	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OUTCOME_NOT_APPLIED\x10\x01\x12\x13\n" +
-	"\x0fOUTCOME_UNKNOWN\x10\x02b\x06proto3"
+	"\x0fOUTCOME_UNKNOWN\x10\x02B\x1b\n" +
+	"\vlatitude.v1B\n" +
+	"TypesProtoP\x01b\x06proto3"
 
 var (
 	file_latitude_v1_types_proto_rawDescOnce sync.Once

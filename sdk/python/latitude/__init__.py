@@ -7,7 +7,7 @@ from ._keyspaces import KeyspaceInfo, KeyspaceSettings, ValueType
 from ._options import Defaults, Options
 from ._version import parse_version
 from .errors import LatitudeError, LatitudeWarning, LockLostError, UnknownOutcomeError
-from .results import Aggregate, Entry, Event, Leader, Level, Part, Receipt, Taken, Version, Written
+from .results import Aggregate, Entry, Event, Leader, Level, OldValue, Part, Receipt, Taken, Version, Written
 
 DELETE = ops.Delete.DELETE
 
@@ -27,6 +27,7 @@ __all__ = [
     "Level",
     "LockLostError",
     "Observer",
+    "OldValue",
     "Options",
     "Part",
     "Receipt",

@@ -1,5 +1,6 @@
 """One command, from its first attempt to its result."""
 
+import copy
 from dataclasses import dataclass, replace
 
 from . import _detour, _fork
@@ -67,9 +68,12 @@ class Context:
 
     def pinned(self) -> Context:
         """The context for all commands of a call that begins now. They fail after a reset of the session."""
-        if self.generation is not None or not self.session.resets:
-            return self
-        return replace(self, generation=self.session.reported)
+        generation = self.generation_of_call()
+        return self if generation == self.generation else replace(self, generation=generation)
+
+    def generation_of_call(self) -> int | None:
+        """The generation in which a call begins now. None: the session has no resets."""
+        return self.session.reported if self.generation is None and self.session.resets else self.generation
 
     async def sleep(self, seconds: float) -> None:
         await self.waiters().wait(seconds)
@@ -94,10 +98,15 @@ class Call:
     """Retries a command until the deadline. A write keeps its id, so it is applied at most once."""
 
     def __init__(self, context: Context, command: pb.Command, deadline: float, *, names_level: bool = True) -> None:
-        """The call changes `command`. Unless the caller `names_level`, the level is a default of the handle."""
+        """The call changes `command`. Unless the caller `names_level`, the level is a default of the handle.
+
+        If the command has an id from `Ids.reserve`, no attempt gets another.
+        """
+        self._reserved_id = copy.copy(command.id) if command.HasField("id") else None
         self._names_level = names_level
-        self._context, self._command, self._deadline = context.pinned(), command, deadline
-        self._generation = self._context.generation or 0
+        self._context, self._command, self._deadline = context, command, deadline
+        self._first_generation = context.generation_of_call()
+        self._generation = self._first_generation or 0
         self._is_write = command.WhichOneof("operation") not in READS
         self._has_ended = False
         # A write needs a new id at a weaker level, so the client falls back, and not the node.
@@ -122,6 +131,10 @@ class Call:
         self._attempt: tuple[Link, Attempt, Waiter[pb.Reply]] | types.Error | None = None
         self._trace = tracer.command(command) if (tracer := context.nodes.tracer) else None
 
+    def _pinned(self) -> Context:
+        """The context for the joins of this call. Few calls have one, and the copy is slow."""
+        return replace(self._context, generation=self._first_generation)
+
     async def send(self) -> None:
         """Begins the first attempt early. After a success, the caller must use `result` or `cancel`."""
         try:
@@ -144,7 +157,7 @@ class Call:
             with nodes.lock:
                 if session.epoch == self._ids.epoch():
                     break
-            await context.join([], self._deadline)
+            await self._pinned().join([], self._deadline)
         if self._is_away is None:
             may_weaken = bool(self._weaker or command.accept)
             self._is_away = _detour.is_remembered(nodes, session, command, may_weaken=may_weaken)
@@ -158,8 +171,8 @@ class Call:
         attempt.generation = self._generation
         if self._is_write:
             attempt.prepare, attempt.drop_id, self._node = self._take_id, self._drop_id, link.node
-            may_be_local = command.level not in _detour.LOG_LEVELS
-            command.id_replaceable = may_be_local and not self._is_unknown and link.node != self._overtaken_node
+            may_replace = command.level not in _detour.LOG_LEVELS and self._reserved_id is None
+            command.id_replaceable = may_replace and not self._is_unknown and link.node != self._overtaken_node
         if self._trace:
             self._trace.on_attempt(link)
         if link.send(attempt, is_urgent=context.is_urgent):
@@ -200,7 +213,7 @@ class Call:
             addresses = addresses_of(self._command)
             with self._context.nodes.lock:
                 for record in records:
-                    record.add(addresses)
+                    record.add(addresses, are_prefixes=self._command.HasField("delete_prefix"))
         self._has_ended = True
 
     def close(self) -> None:
@@ -215,7 +228,9 @@ class Call:
 
     def _take_id(self) -> bool:
         """Runs under the client's lock when a write leaves the queue, so that its id does not age there."""
-        if not self._command.HasField("id"):
+        if self._reserved_id is not None:
+            self._command.id.CopyFrom(self._reserved_id)
+        elif not self._command.HasField("id"):
             if self._context.session.epoch != self._ids.epoch():
                 return False
             self._ids.begin(self._command.id)
@@ -304,7 +319,7 @@ class Call:
         if attempt.needs_merge:
             # The call fails if its session would not cover it.
             self._is_unknown = self._is_write
-            await context.merge(reply.token, max(self._deadline, now() + _MERGE_SECONDS))
+            await self._pinned().merge(reply.token, max(self._deadline, now() + _MERGE_SECONDS))
 
     def _moves(self, link: Link, error: types.Error) -> bool:
         """Chooses the link of the next attempt. Returns whether the call leaves for a node that is known to exist."""
@@ -450,7 +465,7 @@ def _tells_more(later: types.Error, earlier: types.Error, *, is_short: bool) -> 
 def _may_take_long(command: pb.Command) -> bool:
     if (kind := command.WhichOneof("operation")) == "commit":
         return any(item.condition.HasField("span") for item in command.commit.conditions)
-    if kind in ("get_many", "scan") and command.HasField("moment"):
+    if kind == "delete_prefix" or (kind in ("get_many", "scan") and command.HasField("moment")):
         return True
     if kind not in ("scan", "query"):
         return False

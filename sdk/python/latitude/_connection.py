@@ -16,6 +16,7 @@ from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
 from . import _background, _fork, _gevent, _handshake, _janitor, _wait
+from ._sender import Sender
 from ._tls import Trust
 from ._url import Url
 from .errors import unreachable
@@ -78,6 +79,7 @@ class Connection:
         self._channel: grpc.Channel | None = None
         self._refusal = "the node's certificate was not checked"
         self._checked = threading.Event()
+        self._sender = Sender()
         with _opening:
             _keep_grpc_running()
             _gevent.prepare(len(_threads))
@@ -91,25 +93,24 @@ class Connection:
 
     def unary(self, method: str, request: bytes, seconds: float, done: Callable[[Outcome], None]) -> None:
         """Passes the reply or the failure to `done`."""
+        until = _wait.now() + seconds
 
-        def call() -> None:
-            until = _wait.now() + seconds
+        def start() -> grpc.Future[bytes] | None:
             try:
-                channel = self._await_channel(min(seconds, threading.TIMEOUT_MAX))
+                channel = self._await_channel(min(until - _wait.now(), threading.TIMEOUT_MAX))
                 invoke: Any = channel.unary_unary(f"/latitude.v1.{method}")
                 # gRPC would add a timeout to `time.time()`, which a test may have frozen in the past.
-                future, ended = invoke.future(request, metadata=self._headers), threading.Event()
-                future.add_done_callback(lambda _: ended.set())
-                if not ended.wait(min(until - _wait.now(), threading.TIMEOUT_MAX)):
-                    future.cancel()
-                outcome = future.result()
-            except grpc.FutureCancelledError:
-                outcome = unreachable(f"no reply in time from {self.address}", was_sent=True)
+                future: grpc.Future[bytes] = invoke.future(request, metadata=self._headers)
             except (grpc.RpcError, ValueError, _RefusedError) as error:
-                outcome = self._failure(error)
-            done(outcome)
+                done(self._failure(error))
+                return None
+            future.add_done_callback(lambda ended: done(self._outcome(ended)))
+            return future
 
-        start_thread(call)
+        with _opening:
+            self._sender.submit(start, until, start_thread)
+            if self not in _open:
+                self._sender.stop()
 
     def stream(self, method: str, request: bytes | Iterator[bytes], receive: Callable[[Outcome], None]) -> Stream:
         """Passes each reply to `receive`, and at last a failure. While `receive` blocks, no reply is read."""
@@ -150,6 +151,7 @@ class Connection:
                 if not _open:
                     _janitor.stop()
                 self._checked.set()
+                self._sender.stop()
                 if self._channel is not None:
                     start_thread(self._channel.close)
 
@@ -192,6 +194,14 @@ class Connection:
                 return False
             self._rechecked_at = _wait.now()
         return True
+
+    def _outcome(self, ended: grpc.Future[bytes]) -> Outcome:
+        try:
+            return ended.result()
+        except grpc.FutureCancelledError:
+            return unreachable(f"no reply in time from {self.address}", was_sent=True)
+        except (grpc.RpcError, ValueError) as error:
+            return self._failure(error)
 
     def _failure(self, error: Exception) -> types.Error:
         if isinstance(error, _RefusedError) and not self.is_closed:

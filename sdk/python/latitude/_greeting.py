@@ -22,6 +22,8 @@ _HELLO_SECONDS = 5.0
 _CHOICE_SECONDS = 0.5
 # How long a greeting continues after the choice, if the region of its address is unknown.
 _LEARN_SECONDS = 2.0
+# The most further connections of one search to silent addresses. Behind a balancer, each may reach another node.
+_REDIALS_MAX = 9
 
 _Replies = queue.SimpleQueue[tuple[Connection, Outcome]]
 
@@ -40,6 +42,11 @@ class Limit:
     client_timeout: float
     seconds: float = _HELLO_SECONDS
     is_first: bool = True
+
+    @property
+    def pause(self) -> float:
+        """The time before each further connection."""
+        return min(max(self.client_timeout / (_REDIALS_MAX + 1), 0.25), 1)
 
     def begin(self) -> float:
         """The limit until an address fails. The first search knows no distance, so it may use the whole timeout."""
@@ -62,7 +69,10 @@ class Regions:
         self._learning: set[Connection] = set()
 
     def may_be_near(self, address: str) -> bool:
-        return not self._own or self._of.get(address, self._own) == self._own
+        return not self._own or self.may_be_in(self._own, address)
+
+    def may_be_in(self, region: str, address: str) -> bool:
+        return self._of.get(address, region) == region
 
     def record(self, address: str, hello: pb.HelloReply | types.Error) -> None:
         if isinstance(hello, pb.HelloReply):
@@ -98,6 +108,15 @@ class Regions:
             connection.close()
 
 
+def greet(url: Url, connection: Connection) -> pb.HelloReply | types.Error:
+    replies: _Replies = queue.SimpleQueue()
+    _send_hello(url, connection, _HELLO_SECONDS, replies)
+    try:
+        return _parse(connection.address, replies.get(timeout=_HELLO_SECONDS + 1)[1])
+    except queue.Empty:
+        return unreachable(f"no reply in time from {connection.address}", was_sent=False)
+
+
 def choose(
     url: Url,
     limit: Limit,
@@ -113,42 +132,64 @@ def choose(
 
     replies: _Replies = queue.SimpleQueue()
     began, seconds = now(), limit.begin()
-    connections = [Connection(url, address) for address in addresses]
-    request = pb.HelloRequest(region=url.region).SerializeToString()
-    for connection in connections:
-        done = functools.partial(lambda source, outcome: replies.put((source, outcome)), connection)
-        connection.unary("Latitude/Hello", request, seconds, done)
+    opened_at: dict[Connection, float] = {}
 
-    unanswered = set(connections)
+    def dial(address: str) -> Connection:
+        at, connection = now(), Connection(url, address)
+        opened_at[connection] = at
+        _send_hello(url, connection, began + seconds - at, replies)
+        return connection
+
+    # The first connection to each silent address. It stays open, because the address may only be distant.
+    unanswered = {address: dial(address) for address in addresses}
     best: Greeted | None = None
     failures: list[types.Error] = []
-    until = began + seconds + 1
-    with contextlib.suppress(queue.Empty):
-        while any(best is None or rank(other) < rank(best.connection) for other in unanswered):
-            connection, outcome = replies.get(timeout=max(until - now(), 0))
-            unanswered.remove(connection)
-            # A node that has failed may soon be usable, and so deserves the next search.
-            if best is None:
-                until = began + limit.seconds + 1
-            hello = _parse(connection.address, outcome)
-            regions.record(connection.address, hello)
-            if isinstance(hello, types.Error):
-                failures.append(hello)
-            elif why := objection(hello):
-                failures.append(unreachable(f"{connection.address}: {why}", was_sent=False))
-            elif best is None:
-                best, until = Greeted(connection, hello, now() - began), now() + _CHOICE_SECONDS
-            elif rank(connection) < rank(best.connection):
-                best = Greeted(connection, hello, now() - began)
+    until, dialed_at, redials = began + seconds + 1, now(), 0
+    while any(best is None or rank(other) < rank(best.connection) for other in unanswered.values()):
+        dial_at = dialed_at + limit.pause
+        will_dial = best is None and redials < _REDIALS_MAX and dial_at < until - 1
+        try:
+            connection, outcome = replies.get(timeout=max((dial_at if will_dial else until) - now(), 0))
+        except queue.Empty:
+            if not will_dial:
+                break
+            # One at a time, because the cause of the silence may be overload.
+            dial(list(unanswered)[redials % len(unanswered)])
+            dialed_at, redials = now(), redials + 1
+            continue
+        address = connection.address
+        hello = _parse(address, outcome)
+        # An overloaded node may refuse a later connection, and still answer the first.
+        is_inconclusive = isinstance(hello, types.Error) and hello.reason != "UNAUTHENTICATED"
+        if address not in unanswered or (is_inconclusive and connection is not unanswered[address]):
+            continue
+        del unanswered[address]
+        # A node that has failed may soon be usable, and so deserves the next search.
+        if best is None:
+            until = began + limit.seconds + 1
+        regions.record(address, hello)
+        if isinstance(hello, types.Error):
+            failures.append(hello)
+        elif why := objection(hello):
+            failures.append(unreachable(f"{address}: {why}", was_sent=False))
+        elif best is None:
+            best, until = Greeted(connection, hello, now() - opened_at[connection]), now() + _CHOICE_SECONDS
+        elif rank(connection) < rank(best.connection):
+            best = Greeted(connection, hello, now() - opened_at[connection])
     limit.end(best, now() - began)
-    kept = {best.connection, *regions.learn(unanswered, replies)} if best else set()
-    for connection in connections:
+    kept = {best.connection, *regions.learn(set(unanswered.values()), replies)} if best else set()
+    for connection in opened_at:
         if connection not in kept:
             connection.close()
     if best is not None:
         return best
     summary = unreachable("; ".join(failure.message for failure in failures) or "no node replies", was_sent=False)
     return next((failure for failure in failures if failure.reason == "UNAUTHENTICATED"), summary)
+
+
+def _send_hello(url: Url, connection: Connection, seconds: float, replies: _Replies) -> None:
+    request = pb.HelloRequest(region=url.region).SerializeToString()
+    connection.unary("Latitude/Hello", request, seconds, lambda outcome: replies.put((connection, outcome)))
 
 
 def _parse(address: str, outcome: Outcome) -> pb.HelloReply | types.Error:

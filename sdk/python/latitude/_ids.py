@@ -64,6 +64,18 @@ class Ids:
         into.birth, into.client, into.sequence = self._birth, self._client, self._sequence
         into.answered_below = next(iter(self._open))
 
+    def reserve(self) -> types.OperationId:
+        """An id for a write that may be sent much later. This client's later births are above its birth.
+
+        It has a client id of its own, because the births of one never decrease, and an open id holds `answered_below`.
+        """
+        reserved = types.OperationId()
+        self.begin(reserved)
+        self.end(reserved.sequence)
+        self._birth += 1
+        reserved.client, reserved.answered_below = os.urandom(16), reserved.sequence
+        return reserved
+
     def end(self, sequence: int) -> None:
         self._open.pop(sequence, None)
 

@@ -33,6 +33,8 @@ class KeyspaceSettings(TypedDict, total=False):
     """The number of voters in each region. Leaders prefer the first."""
     value_limit: int
     """The maximum size of a value in bytes, up to 8 MiB. The default is 1 MiB."""
+    keep_changes: Seconds
+    """How long every change is kept, for watches with `every_change`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,8 @@ class KeyspaceInfo:
     """The number of voters in each region. Empty: the cluster chooses."""
     value_limit: int = field(default=0, compare=False)
     """The maximum size of a value in bytes."""
+    keep_changes: float | None = field(default=None, compare=False)
+    """The seconds for which every change is kept."""
 
 
 def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> admin.CreateKeyspaceRequest:
@@ -59,7 +63,7 @@ def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> adm
     if value_type not in get_args(ValueType):
         raise invalid(f"`type` must be one of {', '.join(get_args(ValueType))}")
     ttl, place = settings.get("default_ttl"), settings.get("place") or {}
-    value_limit = settings.get("value_limit")
+    value_limit, keep_changes = settings.get("value_limit"), settings.get("keep_changes")
     if value_limit is not None and not (type(value_limit) is int and 0 < value_limit < 1 << 32):
         raise invalid(f"`value_limit` must be a number of bytes from 1 to 8 MiB, not {value_limit!r}")
     return admin.CreateKeyspaceRequest(
@@ -72,6 +76,7 @@ def request(name: str, value_type: ValueType, settings: KeyspaceSettings) -> adm
         ranges=settings.get("ranges"),
         place=[admin.RegionReplicas(region=region, replicas=count) for region, count in place.items()],
         value_len_max=value_limit,
+        keep_changes_ms=0 if keep_changes is None else milliseconds(keep_changes, "keep_changes"),
     )
 
 
@@ -130,4 +135,5 @@ def _info(status: admin.KeyspaceStatus | admin.CreateKeyspaceRequest) -> Keyspac
         ranges=status.ranges,
         place={voters.region: voters.replicas for voters in status.place},
         value_limit=status.value_len_max,
+        keep_changes=status.keep_changes_ms / 1000 or None,
     )

@@ -46,8 +46,12 @@ class Link:
         self.progress = Progress()
         self._shared, self._lock = shared, shared.lock
         self._served_at = 0.0
-        self._can_send, self._has_sent = threading.Condition(self._lock), threading.Condition(self._lock)
-        self._is_sender_idle = self._is_leaving = False
+        self._has_sent = threading.Condition(self._lock)
+        # The idle sender blocks on it until `_wake_sender` releases it. A condition costs much more.
+        self._sender_sleep = threading.Lock()
+        self._sender_sleep.acquire()
+        self._is_sender_idle = False
+        self._unary_calls: set[object] = set()
         self._ended = threading.Event()
         connection.stream("Latitude/Stream", self._frames(), self._receive)
         _background.thread(self._run_timers).start()
@@ -69,6 +73,16 @@ class Link:
                 self.window.add(attempt, is_urgent=is_urgent)
                 self._wake_sender()
             return self.failure is None
+
+    def unary(self, method: str, request: bytes, seconds: float, done: Callable[[Outcome], None]) -> None:
+        """Makes a call outside the stream. The link is not idle until it ends."""
+
+        def end(outcome: Outcome) -> None:
+            self._unary_calls.discard(end)
+            done(outcome)
+
+        self._unary_calls.add(end)
+        self.connection.unary(method, request, seconds, end)
 
     def probe(self) -> None:
         """Makes the link fail soon if the node is silent. Any command in flight has that effect."""
@@ -95,10 +109,19 @@ class Link:
     def leave(self) -> None:
         self._fail(unreachable(f"the client has left {self.connection.address}", was_sent=True))
 
-    def leave_when_idle(self) -> None:
-        with self._lock:
-            self._is_leaving = True
-            self._has_sent.notify()
+    def become_detour(self) -> None:
+        """Keeps late replies from replacing the tokens of a new home link. The caller holds the client's lock."""
+        self.is_detour = True
+        self.window.give_up_slots()
+        self._wake_sender()
+
+    def leave_when_idle(self, is_closed: Callable[[], bool]) -> None:
+        """Blocks until the calls of the link have ended, or the client is closed."""
+        while not self._ended.wait(_CHECK_SECONDS) and not is_closed():
+            with self._lock:
+                if self.window.is_empty() and not self._unary_calls:
+                    break
+        self.leave()
 
     def _late_reply(self) -> types.Error:
         return timed_out(f"{self.connection.address} is reachable, but has not replied in time")
@@ -114,28 +137,28 @@ class Link:
         with self._lock:
             self.failure = self.failure or failure
             self.window.fail(failure, now())
-            self._can_send.notify()
+            self._wake_sender()
             self._has_sent.notify()
         self._ended.set()
 
     def _wake_sender(self) -> None:
-        if self._is_sender_idle and self.window.can_send():
+        if self._is_sender_idle and (self.failure is not None or self.window.can_send()):
             self._is_sender_idle = False
-            self._can_send.notify()
+            self._sender_sleep.release()
 
     def _frames(self) -> Iterator[bytes]:
         yield pb.CommandFrame(report_progress=True).SerializeToString()
         while True:
             with self._lock:
-                while self.failure is None and not self.window.can_send():
-                    self._is_sender_idle = True
-                    self._can_send.wait()
                 if self.failure is not None:
                     return
-                frame = self.window.next_frame(now())
-                self._has_sent.notify()
+                if frame := self.window.next_frame(now()):
+                    self._has_sent.notify()
+                self._is_sender_idle = is_idle = not self.window.can_send()
             if frame:
                 yield frame
+            if is_idle:
+                self._sender_sleep.acquire()
 
     def _receive(self, outcome: Outcome) -> None:
         if not isinstance(outcome, bytes):
@@ -162,11 +185,9 @@ class Link:
         at = now()
         while True:
             with self._lock:
-                while not self.window.in_flight and self.failure is None and not self._is_leaving:
+                while not self.window.in_flight and self.failure is None:
                     self._has_sent.wait()
                     at = now()
-            if self._is_leaving and not self.window.in_flight:
-                break
             # This process may have been paused, as by a garbage collection. The receiver then gets as much time
             # to read the frames that have arrived.
             pause = min(max(now() - at, _CHECK_SECONDS), PATIENCE_SECONDS)
@@ -174,8 +195,6 @@ class Link:
             if self._ended.wait(pause):
                 break
             self._check_timers(at)
-        if self._is_leaving:
-            self.leave()
 
     def _check_timers(self, at: float) -> None:
         is_silent, stuck, progress = False, [], self.progress

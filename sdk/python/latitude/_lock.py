@@ -1,5 +1,6 @@
 """Locks. A thread renews each one, so that neither a busy caller nor a busy event loop lets it expire."""
 
+import contextlib
 import dataclasses
 import os
 import random
@@ -8,6 +9,7 @@ from typing import Self
 
 from . import _background
 from ._call import Context
+from ._lock_waiter import LockWaiter
 from ._session import Session
 from ._wait import ThreadWaiter, now, real_wall, run
 from .errors import LatitudeError, LockLostError, may_pass
@@ -115,22 +117,27 @@ async def wait_for(context: Context, request: pb.Command, wait: float, timeout: 
     context, deadline, pause = context.pinned(), now() + wait, 0.02
     # However short the wait, a free lock is taken over a slow link.
     seconds = timeout
-    while True:
-        failure = None
-        try:
-            if guard := await take(context, request, seconds):
-                return guard
-        except LatitudeError as error:
-            if not may_pass(error) or error.reason == "SESSION_RESET":
-                raise
-            failure = error
-        if now() >= deadline:
-            name = request.lock.key
+    with contextlib.closing(LockWaiter(context, request, timeout)) as waiter:
+        while True:
+            failure = None
+            try:
+                if guard := await take(context, request, seconds):
+                    return guard
+            except LatitudeError as error:
+                if not may_pass(error) or error.reason == "SESSION_RESET":
+                    raise
+                failure = error
+            if now() >= deadline:
+                name = request.lock.key
+                if failure is None:
+                    raise LatitudeError("DEADLINE_EXCEEDED", f"the lock {name!r} is still held")
+                message = f"the lock {name!r} was not taken in time: {failure.reason}: {failure.message}"
+                raise type(failure)("DEADLINE_EXCEEDED", message) from failure
+            jittered = pause * random.uniform(0.5, 1.5)
             if failure is None:
-                raise LatitudeError("DEADLINE_EXCEEDED", f"the lock {name!r} is still held")
-            message = f"the lock {name!r} was not taken in time: {failure.reason}: {failure.message}"
-            raise type(failure)("DEADLINE_EXCEEDED", message) from failure
-        await context.sleep(min(pause * random.uniform(0.5, 1.5), deadline - now()))
-        pause = min(2 * pause, 0.25)
-        # An attempt that is cut short may take the lock without anyone knowing, so each gets a second.
-        seconds = min(timeout, max(deadline - now(), 1))
+                await waiter.wait(jittered, deadline)
+            else:
+                await context.sleep(min(jittered, deadline - now()))
+            pause = min(2 * pause, 0.25)
+            # An attempt that is cut short may take the lock without anyone knowing, so each gets a second.
+            seconds = min(timeout, max(deadline - now(), 1))

@@ -1,11 +1,12 @@
 """Chooses the nodes that a client talks to.
 
-Calls use the *home* link, which is replaced only for a fault of its node. A call that this node cannot serve takes
-the *detour* link to another node, so that it moves no other session out of its region.
+Calls use the *home* link, which is replaced for a fault of its node, or to spread the clients of a region. A call that
+this node cannot serve takes the *detour* link to another node, so that it moves no other session out of its region.
 """
 
 import functools
 import math
+import random
 import threading
 import weakref
 from collections.abc import Callable
@@ -13,7 +14,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from . import _background, _fork
-from ._greeting import Greeted, Limit, Regions, choose
+from ._connection import Connection
+from ._greeting import Greeted, Limit, Regions, choose, greet
 from ._ids import Ids
 from ._link import Link, Shared
 from ._pool import Pool
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 
 # How long a client avoids a node or its own region, before it tries that again.
 RETURN_SECONDS = 30.0
+# How much longer a node that was full attracts no client whose own node works.
+_SHUN_SECONDS = 600.0
 # The least time with a node that replies.
 _STAY_SECONDS = 0.1
 # How long calls wait for a detour to open, and the least time between searches that find none.
@@ -70,6 +74,8 @@ class Nodes:
         self._full_until: dict[str, float] = {}
         # When each address has last failed as the detour.
         self._failed_at: dict[str, float] = {}
+        # Whether the nodes did not reach each other at the last try to spread.
+        self._was_cut = False
         self.is_closed = False
         # Whether all addresses led to another cluster at the last search.
         self.is_replaced = False
@@ -82,7 +88,11 @@ class Nodes:
         self.lock = threading.Lock()
         self.ids.replace_client()
         self.watches = Pool(self.url)
+        # The turns of the callers that wait for each lock, by its keyspace and key.
+        self.lock_queues: dict[tuple[str, bytes], list[Waiter[bool]]] = {}
         self._regions = Regions(self.url.region)
+        # Each process has its own order of preference, even if the application has seeded `random`.
+        self._preferred = random.SystemRandom().sample(self.url.seeds, len(self.url.seeds))
         # Until when each kind of call that needs the log begins on the detour.
         self.detour_until: dict[tuple[str, str], float] = {}
         self._home, self._detour = _Route(), _Route()
@@ -97,7 +107,8 @@ class Nodes:
         if self.is_closed:
             raise LatitudeError("CLIENT_CLOSED", "the client is closed")
         link = self._home.usable_link()
-        if link and self._is_distant(link.region) and now() - self._home.searched_at > RETURN_SECONDS:
+        is_due = now() - self._home.searched_at > RETURN_SECONDS
+        if link and is_due and (self._is_distant(link.region) or link.connection.address != self._preferred[0]):
             self._search(self._home, self._open_home)
         return link
 
@@ -201,12 +212,53 @@ class Nodes:
                 route.link, route.is_unwanted = result if isinstance(result, Link) else old, False
             if old is not None and old.failure is not None:
                 old.leave()
-            elif old is not None and old is not route.link:
-                old.leave_when_idle()
             if self.is_closed:
                 self.close()
             for waiter in waiting:
                 waiter.set(result)
+        if old is None or old.failure is not None:
+            return
+        if isinstance(result, Link) and result is not old:
+            old.leave_when_idle(lambda: self.is_closed)
+        elif route is self._home and not waiting:
+            # After the search, so that no call waits for a preferred node that hangs.
+            self._spread(old)
+
+    def _spread(self, home: Link) -> None:
+        """Moves to the most preferred node of the same region, so that a restarted node gets its share of clients."""
+        for address in self._preferred[: self._preferred.index(home.connection.address)]:
+            was_full = now() < self._full_until.get(address, -math.inf) + _SHUN_SECONDS
+            if was_full or not self._regions.may_be_in(home.region, address):
+                continue
+            own = greet(self.url, home.connection)
+            if isinstance(own, types.Error):
+                return
+            if not own.reachable_neighbours:
+                self._was_cut = True
+                return
+            began, connection = now(), Connection(self.url, address)
+            hello = greet(self.url, connection)
+            self._regions.record(address, hello)
+            if isinstance(hello, types.Error) or self._objection(hello) or hello.region != home.region:
+                connection.close()
+                continue
+            # After a cut, the nodes get one period to exchange their local writes.
+            was_cut, self._was_cut = self._was_cut, not _reach_each_other(own, hello)
+            if was_cut or self._was_cut:
+                connection.close()
+            else:
+                self._move(home, self._link(Greeted(connection, hello, now() - began), is_detour=False))
+            return
+
+    def _move(self, old: Link, new: Link) -> None:
+        """Replaces a home link that works, unless a search or a failure has come first. Its calls finish there."""
+        with self.lock:
+            moves = self._home.usable_link() is old and self._home.waiting is None and not self.is_closed
+            if moves:
+                old.become_detour()
+                self._home.link = new
+                self.detour_until.clear()
+        (old if moves else new).leave_when_idle(lambda: self.is_closed)
 
     def _open_home(self, old: Link | None) -> Link | types.Error:
         """Prefers a node other than the last, then one with room, then the own region."""
@@ -276,6 +328,11 @@ class Nodes:
         if self._cluster is not None and hello.cluster_incarnation < self._cluster[1]:
             return "it has missed a recovery of the cluster"
         return None
+
+
+def _reach_each_other(one: pb.HelloReply, other: pb.HelloReply) -> bool:
+    """HAZARD: a session needs the local writes of its last node, so it would be blocked at a node that is cut off."""
+    return one.node in other.reachable_neighbours and other.node in one.reachable_neighbours
 
 
 def _in_child() -> None:

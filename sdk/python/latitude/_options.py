@@ -50,7 +50,8 @@ _LEVELS = {
 _NAMES = Options.__optional_keys__
 # The command line has other names for these.
 _RENAMED = {("add", "min"): "least", ("add", "max"): "most"}
-_WITHOUT_TTL = (*READS, "delete", "touch", "persist")
+_WITHOUT_TTL = (*READS, "delete", "delete_prefix", "touch", "persist")
+_NEED_LOG = ("compare_and_set", "compare_and_set_keeping_expiry", "put_keeping_expiry", "transact", "counter_reset")
 # As defaults of a handle, these would change results, but only single calls can apply them.
 _OF_CALLS = ("least", "most", "min", "max", "context", "where", "start", "end", "limit", "reverse", "wait")
 
@@ -82,7 +83,7 @@ def check_defaults(call: str, given: Defaults, without_effect: Sequence[str] = (
 
 def unrelated(given: Defaults) -> list[str]:
     """The names that resemble no option. Programs pass whole configurations to `keyspace`, so these only warn."""
-    unknown = given.keys() - Defaults.__optional_keys__
+    unknown = given.keys() - Defaults.__optional_keys__ - {"keep_expiry"}
     return [name for name in unknown if not difflib.get_close_matches(name, [*_NAMES, "ttl", *_OF_CALLS], 1)]
 
 
@@ -117,8 +118,9 @@ def apply(command: pb.Command, defaults: Defaults, given: Defaults) -> None:
 def _is_conditional(command: pb.Command) -> bool:
     kind = command.WhichOneof("operation")
     if kind == "counter_add":
-        return command.counter_add.HasField("least") or command.counter_add.HasField("most")
-    return kind in ("compare_and_set", "transact", "counter_reset")
+        add = command.counter_add
+        return add.HasField("least") or add.HasField("most") or add.must_exist
+    return kind in _NEED_LOG
 
 
 def level(name: str | None) -> types.Level:

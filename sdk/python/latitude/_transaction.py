@@ -221,10 +221,11 @@ class Buffer:
     def write(self, name: str, write: pb.TransactWrite) -> None:
         self._check_open()
         address = (name, getattr(write, write.WhichOneof("operation") or "").key)
-        if address in self._writes and not (_replaces(write) and _replaces(self._writes[address])):
+        earlier = self._writes.get(address)
+        if earlier and not (_replaces(write) and _replaces(earlier)):
             raise invalid(f"the transaction writes {_shown(address)} twice: use one add or one edit")
-        is_new, self._writes[address] = address not in self._writes, write
-        if is_new:
+        self._writes[address] = _combined(earlier, write) if earlier else write
+        if not earlier:
             bisect.insort(self._written.setdefault(name, []), address[1])
 
     @property
@@ -384,8 +385,9 @@ class Buffer:
         """The state of a register after the transaction's write."""
         write = self._writes[address]
         if is_typed or not _replaces(write):
-            raise invalid(f"the transaction reads {_shown(address)} after writing it, which only registers allow")
-        return pb.GetResult(value=write.put.value, version=Version()) if write.HasField("put") else pb.GetResult()
+            problem = f"the transaction reads {_shown(address)} after writing it"
+            raise invalid(f"{problem}, which only a put or a delete of a register allows: read it first")
+        return pb.GetResult() if write.HasField("delete") else pb.GetResult(value=_put(write).value, version=Version())
 
     @contextlib.contextmanager
     def _reading(self) -> Iterator[None]:
@@ -418,13 +420,17 @@ class Run:
 class Writes(Run):
     """The calls of a transaction that do not wait."""
 
-    def put(self, keyspace: Keyspace, key: Data, value: Data, *, ttl: Seconds | None = None) -> None:
+    def put(
+        self, keyspace: Keyspace, key: Data, value: Data, *, ttl: Seconds | None = None, keep_expiry: bool = False
+    ) -> None:
         """Writes a register. It replaces an earlier put or delete of the key in this transaction."""
-        self.write(keyspace, ops.put(key, value, ttl=ttl))
+        self.write(keyspace, ops.put(key, value, ttl=ttl, keep_expiry=keep_expiry))
 
-    def put_json(self, keyspace: Keyspace, key: Data, value: Any, *, ttl: Seconds | None = None) -> None:
+    def put_json(
+        self, keyspace: Keyspace, key: Data, value: Any, *, ttl: Seconds | None = None, keep_expiry: bool = False
+    ) -> None:
         """Like `put`, and encodes the value as JSON."""
-        self.put(keyspace, key, ops.encode_json(value), ttl=ttl)
+        self.put(keyspace, key, ops.encode_json(value), ttl=ttl, keep_expiry=keep_expiry)
 
     def delete(self, keyspace: Keyspace, key: Data) -> None:
         """Deletes a key."""
@@ -440,7 +446,10 @@ class Writes(Run):
         most: int | None = None,
         ttl: Seconds | None = None,
     ) -> None:
-        """Adds to a counter. The transaction raises OUT_OF_BOUNDS if the sum would leave the bounds."""
+        """Adds to a counter or to a register. The transaction raises OUT_OF_BOUNDS if the sum would leave the bounds.
+
+        The function cannot read the key afterwards, and cannot have another write of it.
+        """
         self.write(keyspace, ops.add(key, amount, least=least, most=most, ttl=ttl))
 
     def write(self, keyspace: Keyspace, operation: ops.Operation) -> None:
@@ -465,7 +474,7 @@ class View(Run):
         return (await self._get(keyspace, key, "counter")).counter
 
     async def get_many(self, keyspace: Keyspace, keys: Iterable[Data]) -> list[Entry]:
-        """Reads keys of any type in parallel. Only a register can be read after it was written."""
+        """Reads keys of any type in parallel. After a write, only a put or a delete of a register can be read."""
         return await self._buffer.read(self._buffer.sender.name_and_ttl(keyspace)[0], encode_each(keys, "get_many"))
 
     async def scan(
@@ -602,7 +611,25 @@ def _chunks(keys: list[bytes], size: int) -> list[list[bytes]]:
 
 
 def _replaces(write: pb.TransactWrite) -> bool:
-    return write.WhichOneof("operation") in ("put", "delete") and not (write.put.context or write.delete.context)
+    kind = write.WhichOneof("operation")
+    return kind in ("put", "put_keeping_expiry", "delete") and not getattr(write, kind).context
+
+
+def _put(write: pb.TransactWrite) -> pb.Put:
+    return write.put_keeping_expiry if write.HasField("put_keeping_expiry") else write.put
+
+
+def _combined(earlier: pb.TransactWrite, later: pb.TransactWrite) -> pb.TransactWrite:
+    """One write with the effect of two. A put that keeps the expiry must keep that of the earlier write."""
+    if not later.HasField("put_keeping_expiry"):
+        return later
+    if earlier.HasField("delete"):
+        combined = copy.copy(later)
+        combined.put.CopyFrom(later.put_keeping_expiry)
+    else:
+        combined = copy.copy(earlier)
+        _put(combined).value = later.put_keeping_expiry.value
+    return combined
 
 
 def _changed(commit: pb.Commit, result: Written) -> str | None:

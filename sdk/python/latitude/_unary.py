@@ -63,7 +63,7 @@ async def _attempt(
         trace.on_attempt(link)
     waiter: Waiter[bytes | types.Error] = context.waiters()
     # The call outlasts the deadline, so that its timeout is not mistaken for a broken connection.
-    link.connection.unary(method, request.SerializeToString(), deadline + 1 - now(), waiter.set)
+    link.unary(method, request.SerializeToString(), deadline + 1 - now(), waiter.set)
     while (outcome := await waiter.wait(min(deadline - now(), _PROBE_SECONDS))) is None:
         link.probe()
         if now() >= deadline:

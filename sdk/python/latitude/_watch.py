@@ -106,7 +106,11 @@ class Watch:
 
     _frames: _Frames | None = None
 
-    def __init__(self, context: Context, request: pb.WatchRequest, position: str | None, timeout: float) -> None:
+    def __init__(
+        self, context: Context, request: pb.WatchRequest, position: str | None, timeout: float, *, is_hint: bool = False
+    ) -> None:
+        # No read depends on the events of a hint, so it sends no commands. It never outlasts the timeout of `next`.
+        self._is_hint = is_hint
         # A watch has one join in flight at most, and its events must not wait for the client's queue.
         self._context = dataclasses.replace(context, is_urgent=True, is_background=True)
         self._request, self._timeout = request, timeout
@@ -120,8 +124,8 @@ class Watch:
         self._frame: pb.WatchFrame | None = None
         self._failure = unreachable("no reply in time", was_sent=False)
         self._owes_caught_up = request.initial
-        # A position without marks is from before the end of the first initial content.
-        request.initial |= bool(position)
+        # A position without marks is from a watch that had not passed its first frame, so it begins again.
+        request.initial |= bool(position) and not request.since_ms
         # Until its first event, a new watch has only the session's token, which may be reset meanwhile.
         self._follows_session, self._earlier_blockages = not position, context.session.blockages
         self._is_closed = False
@@ -136,7 +140,7 @@ class Watch:
     async def start(self) -> Self:
         """Returns once later writes are certain to be reported."""
         deadline, request = now() + self._timeout, self._request
-        needs_caught_up = not (request.initial or request.position)
+        needs_caught_up = not (request.initial or request.position or request.since_ms)
         try:
             while True:
                 frame = await self._read(deadline)
@@ -215,7 +219,7 @@ class Watch:
                 return None
         frame = self._frame
         # A read after an event must not be older than that event.
-        if frame.events and (token := frame.token or self._request.token):
+        if frame.events and not self._is_hint and (token := frame.token or self._request.token):
             # The token includes the watch's first one, which may block every new session.
             if self._blockages() > 1:
                 raise session_reset()
@@ -246,19 +250,29 @@ class Watch:
             if isinstance(link, types.Error):
                 return types.Error(reason="POSITION_FOREIGN", message=_REPLACED) if nodes.is_replaced else link
             if link is self._failed_link and len(nodes.url.seeds) > 1:
-                link = await nodes.detour(self._context.waiters, max(deadline, now() + 1)) or link
+                until = deadline if self._is_hint else max(deadline, now() + 1)
+                link = await nodes.detour(self._context.waiters, until) or link
+            if self._request.position:
+                self._request.since_ms = 0
             frames = self._frames = _Frames(self._context, link, self._request)
         outcome = await frames.next(deadline)
+        if isinstance(outcome, pb.WatchFrame) and self._lacks_details(outcome):
+            message = f"{frames.link.connection.address} is too old to report every change: upgrade it"
+            return types.Error(reason="NOT_ENABLED", message=message)
         if isinstance(outcome, types.Error) and is_temporary(outcome) and not frames.is_closed:
             if outcome.reason in NODE_FAULTS:
                 nodes.switch(frames.link)
             self._avoid(frames)
         return outcome
 
+    def _lacks_details(self, frame: pb.WatchFrame) -> bool:
+        return self._request.every_change and not all(event.HasField("detail") for event in frame.events)
+
     def _avoid(self, frames: _Frames) -> None:
         """Moves this watch to another node. The client's commands follow only if this one is silent."""
         self._failed_link, frames.pooled.is_retired = frames.link, True
-        frames.link.probe()
+        if not self._is_hint:
+            frames.link.probe()
         self._context.nodes.rotate_detour(frames.link)
 
     def _accept(self, frame: pb.WatchFrame) -> None:

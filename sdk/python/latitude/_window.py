@@ -85,6 +85,13 @@ class Window:
         self._leave_slot(attempt, b"")
         attempt.waiter = None
 
+    def give_up_slots(self) -> None:
+        """Leaves the slots to another stream. The tokens of all later replies are merged like those of a detour."""
+        self._slots = None
+
+    def is_empty(self) -> bool:
+        return not (self.in_flight or self._queued or self._urgent)
+
     def can_send(self) -> bool:
         return self._ready_queue() is not None
 

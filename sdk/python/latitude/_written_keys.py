@@ -20,11 +20,14 @@ class WrittenKeys:
         self._length_max: int | None = None
         self._bytes = 0
 
-    def add(self, addresses: list[bytes]) -> None:
+    def add(self, addresses: list[bytes], *, are_prefixes: bool = False) -> None:
         for address in addresses:
+            if are_prefixes:
+                self._shorten(len(address[: self._length_max]))
             self._insert(address)
             while self._bytes > _RECORD_BYTES_MAX:
-                self._shorten()
+                # Cutting a quarter off the longest entries merges neighbours.
+                self._shorten(max(map(len, self._prefixes)) * 3 // 4)
 
     def has_key(self, keyspace: str, key: bytes) -> bool:
         return _address(keyspace, key)[: self._length_max] in self._prefixes
@@ -40,10 +43,9 @@ class WrittenKeys:
             self._prefixes.add(prefix)
             self._bytes += len(prefix) + _ENTRY_BYTES
 
-    def _shorten(self) -> None:
-        """Cuts a quarter off the longest entries, which merges neighbours."""
+    def _shorten(self, length_max: int) -> None:
         longer, self._prefixes, self._bytes = self._prefixes, set(), 0
-        self._length_max = max(map(len, longer)) * 3 // 4
+        self._length_max = length_max
         for prefix in longer:
             self._insert(prefix)
 
@@ -56,6 +58,8 @@ def addresses_of(write: pb.Command) -> list[bytes]:
         return [_address(item.keyspace or keyspace, _key_of(item.write)) for item in write.commit.writes]
     if kind == "transact":
         return [_address(keyspace, _key_of(item)) for item in write.transact.writes]
+    if kind == "delete_prefix":
+        return [_address(keyspace, write.delete_prefix.prefix)]
     return [_address(keyspace, _key_of(write))]
 
 

@@ -60,7 +60,6 @@ class Client:
     def __init__(self, context: Context, keyspace: str, options: Defaults) -> None:
         self._context, self._keyspace, self._options = context, keyspace, options
         # For the access log: the length of the prefix that the handle is deleting.
-        self._deleted_prefix_len = 0
 
     @classmethod
     async def open(
@@ -250,12 +249,13 @@ class Client:
         change: Callable[[bytes | None], Data | ops.Delete],
         *,
         ttl: Seconds | None = None,
+        keep_expiry: bool = False,
         timeout: Seconds | None = None,
     ) -> bytes | None:
         """Replaces a value with the result of `change`, and returns that. The result `latitude.DELETE` deletes the key.
 
         `change` gets None if the key does not exist. It reads and writes at level strict,
-        and calls `change` again after a concurrent write.
+        and calls `change` again after a concurrent write. `ttl` and `keep_expiry` are as in `put`.
         """
         options = Defaults(level="strict", accept=(), timeout=self._options["timeout"] if timeout is None else timeout)
         pinned, deadline, pause, call = self._pinned(), self._deadline(options), 0.002, 0
@@ -265,7 +265,7 @@ class Client:
             old = Entry(name, reply.get, Receipt(reply.receipt))
             result = change(old.value)
             new = None if isinstance(result, ops.Delete) else encode(result)
-            write = ops.compare_and_set(name, old.version, new, ttl=ttl)
+            write = ops.compare_and_set(name, old.version, new, ttl=ttl, keep_expiry=keep_expiry)
             write.checks_reads, write.contended_call = True, call
             if written(await pinned._execute(write, options)).applied:
                 return new
@@ -276,16 +276,34 @@ class Client:
             pause = min(2 * pause, 0.1)
 
     async def put(
-        self, key: Data, value: Data, *, ttl: Seconds | None = None, context: bytes = b"", **options: Unpack[Options]
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        keep_expiry: bool = False,
+        context: bytes = b"",
+        **options: Unpack[Options],
     ) -> Written:
-        """Writes a register, or replaces the siblings that `context` names."""
-        return await self._write("put", ops.put(key, value, ttl=ttl, context=context), options)
+        """Writes a register, or replaces the siblings that `context` names.
+
+        With `keep_expiry`, an existing register keeps its expiry or stays without one, and a TTL applies only to a new
+        key. That write needs level strict or sequential.
+        """
+        return await self._write("put", ops.put(key, value, ttl=ttl, keep_expiry=keep_expiry, context=context), options)
 
     async def put_json(
-        self, key: Data, value: Any, *, ttl: Seconds | None = None, **options: Unpack[Options]
+        self,
+        key: Data,
+        value: Any,
+        *,
+        ttl: Seconds | None = None,
+        keep_expiry: bool = False,
+        **options: Unpack[Options],
     ) -> Written:
         """Writes a register as JSON. Like `json.dumps`, it raises TypeError or ValueError if JSON has no such value."""
-        return await self._write("put_json", ops.put(key, ops.encode_json(value), ttl=ttl), options)
+        command = ops.put(key, ops.encode_json(value), ttl=ttl, keep_expiry=keep_expiry)
+        return await self._write("put_json", command, options)
 
     async def touch(self, key: Data, ttl: Seconds, **options: Unpack[Options]) -> bool:
         """Makes a key expire after `ttl`, and returns whether it exists. It never undoes a delete."""
@@ -307,33 +325,18 @@ class Client:
         if not encode(prefix):
             raise invalid("the prefix is empty, so it would match every key: name one, or drop the keyspace")
         strict = self._pinned().keyspace(self._keyspace, level="strict", accept=(), timeout=self._timeout(timeout))
-        strict._deleted_prefix_len = len(encode(prefix))
-        unread, deleted = Scan(Span.select(prefix, b"", None), keys_only=True), 0
-        is_flag: bool | None = None
-        ahead: Call | None = None
+        request, deleted = pb.DeletePrefix(prefix=encode(prefix)), 0
         try:
-            ahead = await strict._request_page(unread)
-            while ahead:
-                page = (await ahead.result()).scan
-                unread = unread.rest(page, len(page.rows))
-                # The next page is read during the deletes, so a page costs one round trip.
-                ahead = await strict._request_page(unread)
-                if is_flag is None and page.rows:
-                    is_flag = (await strict.get(page.rows[0].key)).raw.typed.HasField("flag")
-                # A flag has no delete: it is absent when it is off.
-                results = await strict.batch((ops.disable if is_flag else ops.delete)(row.key) for row in page.rows)
-                failures = [result for result in results if isinstance(result, LatitudeError)]
-                deleted += len(results) - len(failures)
-                if failures:
-                    raise max(failures, key=lambda failure: isinstance(failure, UnknownOutcomeError))
+            while True:
+                result = (await strict._execute(pb.Command(delete_prefix=request), {})).delete_prefix
+                deleted += result.deleted
+                if not result.next_page:
+                    return deleted
+                request.page = result.next_page
         except LatitudeError as error:
             if deleted:
                 raise UnknownOutcomeError(error.reason, f"after {deleted} deleted keys: {error.message}") from None
             raise
-        finally:
-            if ahead:
-                ahead.cancel()
-        return deleted
 
     async def compare_and_set(
         self,
@@ -342,10 +345,12 @@ class Client:
         new: Data | None,
         *,
         ttl: Seconds | None = None,
+        keep_expiry: bool = False,
         **options: Unpack[Options],
     ) -> Written:
         """Writes `new` if the key has the expected value or version. None stands for a key that does not exist."""
-        return await self._write("compare_and_set", ops.compare_and_set(key, expected, new, ttl=ttl), options)
+        command = ops.compare_and_set(key, expected, new, ttl=ttl, keep_expiry=keep_expiry)
+        return await self._write("compare_and_set", command, options)
 
     async def put_if_absent(
         self, key: Data, value: Data, *, ttl: Seconds | None = None, **options: Unpack[Options]
@@ -363,7 +368,11 @@ class Client:
         ttl: Seconds | None = None,
         **options: Unpack[Options],
     ) -> Written:
-        """Adds to a counter, unless the sum would leave the bounds."""
+        """Adds to a counter or to a register, unless the sum would leave the bounds.
+
+        A register must be absent or hold a decimal 64-bit integer, and needs level strict or sequential. It keeps its
+        expiry, unless the call or the handle has a TTL.
+        """
         return await self._write("add", ops.add(key, amount, least=least, most=most, ttl=ttl), options)
 
     async def reset(self, key: Data, **options: Unpack[Options]) -> Written:
@@ -498,12 +507,28 @@ class Client:
         initial: bool = False,
         position: str | None = None,
         level: Level | None = None,
+        every_change: bool = False,
+        since: Seconds | None = None,
     ) -> Watch:
-        """Reports all later changes, or those after a `position`. With `initial`, the existing keys come first."""
+        """Reports all later changes, or those after a `position`. With `initial`, the existing keys come first.
+
+        `every_change` reports every change with its old value, also after a pause, or else a reset. It needs a keyspace
+        with `keep_changes`, and level strict or sequential. Pass it again with a `position`.
+
+        `since` begins this long ago, and implies `every_change`. It excludes `initial`. A `position` overrides it.
+        """
+        if initial and since is not None:
+            raise invalid("a watch cannot have both `initial` and `since`: remove one of them")
         span = Span.select(prefix, start, end)
         chosen = _options.level(level or self._options.get("level"))
         request = pb.WatchRequest(
-            keyspace=self._keyspace, start=span.start, end=span.end, level=chosen, initial=initial
+            keyspace=self._keyspace,
+            start=span.start,
+            end=span.end,
+            level=chosen,
+            initial=initial,
+            every_change=every_change or since is not None,
+            since_ms=0 if since is None else milliseconds(since, "since"),
         )
         if not position:
             # Replaces a token that the cluster no longer accepts.
@@ -511,11 +536,26 @@ class Client:
         return await Watch(self._context, request, position, self._timeout()).start()
 
     async def watch_key(
-        self, key: Data, *, initial: bool = False, position: str | None = None, level: Level | None = None
+        self,
+        key: Data,
+        *,
+        initial: bool = False,
+        position: str | None = None,
+        level: Level | None = None,
+        every_change: bool = False,
+        since: Seconds | None = None,
     ) -> Watch:
         """Like `watch`, for exactly one key."""
         name = _key(key)
-        return await self.watch(start=name, end=name + b"\0", initial=initial, position=position, level=level)
+        return await self.watch(
+            start=name,
+            end=name + b"\0",
+            initial=initial,
+            position=position,
+            level=level,
+            every_change=every_change,
+            since=since,
+        )
 
     async def try_lock(self, name: Data, *, ttl: Seconds = 10, value: Data = b"", keyspace: str = "") -> Guard | None:
         """Takes a lock if it is free. Locks are in the keyspace `locks`, whatever that of the handle is."""
@@ -607,8 +647,6 @@ class Client:
 
     def _complete(self, command: pb.Command, given: Defaults) -> pb.Command:
         command.keyspace, command.region = self._keyspace, self._context.nodes.url.region
-        if self._deleted_prefix_len:
-            command.deleted_prefix_len = self._deleted_prefix_len
         _options.apply(command, self._options, given)
         return command
 
@@ -626,15 +664,6 @@ class Client:
         if needs and not reply.get_part.found.HasField(needs):
             raise LatitudeError("TYPE_MISMATCH", f"`{call}` needs a keyspace of the type {needs}")
         return part(read.key, reply)
-
-    async def _request_page(self, unread: Scan) -> Call | None:
-        """Sends the scan for one batch of rows, unless none is left. The caller must end the call."""
-        if unread.is_done:
-            return None
-        command = self._complete(pb.Command(scan=unread.request(_BATCH_WINDOW)), {})
-        call = Call(self._context, command, self._deadline({}))
-        await call.send()
-        return call
 
     async def _read_page(self, command: pb.Command, given: Defaults) -> pb.Reply:
         reply = await self._execute(command, given)

@@ -76,9 +76,14 @@ def get(key: Data) -> Operation:
     return pb.Command(get=pb.Get(key=encode(key)))
 
 
-def put(key: Data, value: Data, *, ttl: Seconds | None = None, context: bytes = b"") -> Operation:
+def put(
+    key: Data, value: Data, *, ttl: Seconds | None = None, keep_expiry: bool = False, context: bytes = b""
+) -> Operation:
     """See `Client.put`."""
-    return pb.Command(put=pb.Put(key=encode(key), value=encode(value), context=context), ttl_ms=_ttl(ttl))
+    write = pb.Put(key=encode(key), value=encode(value), context=context)
+    if keep_expiry:
+        return pb.Command(put_keeping_expiry=write, ttl_ms=_ttl(ttl))
+    return pb.Command(put=write, ttl_ms=_ttl(ttl))
 
 
 def delete(key: Data, *, context: bytes = b"") -> Operation:
@@ -87,7 +92,12 @@ def delete(key: Data, *, context: bytes = b"") -> Operation:
 
 
 def compare_and_set(
-    key: Data, expected: Data | Version | None, new: Data | None, *, ttl: Seconds | None = None
+    key: Data,
+    expected: Data | Version | None,
+    new: Data | None,
+    *,
+    ttl: Seconds | None = None,
+    keep_expiry: bool = False,
 ) -> Operation:
     """Only in a batch."""
     swap = pb.CompareAndSet(key=encode(key), new_value=None if new is None else encode(new))
@@ -98,6 +108,8 @@ def compare_and_set(
     else:
         warn_of_text(expected)
         swap.value = encode(expected)
+    if keep_expiry and new is not None:
+        return pb.Command(compare_and_set_keeping_expiry=swap, ttl_ms=_ttl(ttl))
     return pb.Command(compare_and_set=swap, ttl_ms=_ttl(ttl))
 
 

@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import math
+import re
 from dataclasses import dataclass
 from typing import Any, Literal, cast
 
@@ -15,6 +16,7 @@ Version = types.Version
 
 # A printed entry shows this many characters of its content.
 _SHOWN_MAX = 200
+_INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}")
 _PROPERTIES = {"set": "elements", "map": "fields"}
 
 
@@ -81,7 +83,7 @@ class _Stored:
 
     __slots__ = ()
     key: bytes
-    raw: pb.GetResult | pb.Row | pb.Event
+    raw: pb.GetResult | pb.Row | pb.Event | pb.OldValue
 
     @property
     def exists(self) -> bool:
@@ -105,7 +107,9 @@ class _Stored:
 
     @property
     def counter(self) -> int:
-        """The sum of a counter, or 0 if the key does not exist. Only in an event can it exceed 64 bits."""
+        """The sum of a counter, or the integer in a register, or else 0. Only in an event can it exceed 64 bits."""
+        if _INTEGER.fullmatch(self.raw.value) and -(2**63) <= (number := int(self.raw.value)) < 2**63:
+            return number
         return int(self.raw.typed.exact_counter or self.raw.typed.counter)
 
     @property
@@ -176,11 +180,29 @@ class Part(Entry):
 
 
 @dataclass(slots=True)
+class OldValue(_Stored):
+    """The state of a key before a change."""
+
+    key: bytes
+    raw: pb.OldValue
+
+    @property
+    def exists(self) -> bool:
+        """Always true: the change of a new key has no old value."""
+        return True
+
+    def __repr__(self) -> str:
+        return f"OldValue({_shown(self, self._content_name(), 'ttl')})"
+
+
+@dataclass(slots=True)
 class Event(_Stored):
     """A change of a watched key.
 
     After "reset", forget the keys from `key` to `end`: those that exist follow. "caught_up" has no key, and ends the
     initial content.
+
+    `old`, `partial` and `index` need a watch with `every_change`, and have no meaning in a reset or a `merged` event.
     """
 
     kind: Literal["put", "delete", "expire", "reset", "caught_up"]
@@ -197,8 +219,37 @@ class Event(_Stored):
         """The end of the keys of a reset, exclusive. None: no bound."""
         return self.raw.end if self.raw.HasField("end") else None
 
+    @property
+    def merged(self) -> bool:
+        """Whether this is the key's newest state and may omit earlier changes, as in the initial content."""
+        return self.raw.merged
+
+    @property
+    def changed(self) -> int:
+        """The commit timestamp of the change. The writes of a transaction share it."""
+        return self.raw.changed
+
+    @property
+    def old(self) -> OldValue | None:
+        """The state before the change, or None if the key did not exist."""
+        return OldValue(self.key, self.raw.detail.old) if self.raw.detail.HasField("old") else None
+
+    @property
+    def partial(self) -> bool:
+        """Whether both states of a set or a map have only the elements or fields that the write has named.
+
+        Those that only `old` has were removed.
+        """
+        return self.raw.detail.partial
+
+    @property
+    def index(self) -> int:
+        """The place of the change in its log entry. With `key` and `changed`, it identifies the change."""
+        return self.raw.detail.index
+
     def __repr__(self) -> str:
-        return f"Event({_shown(self, 'kind', 'key', self._content_name(), 'ttl', 'end')})"
+        partial = ["partial"] if self.partial else []
+        return f"Event({_shown(self, 'kind', 'key', self._content_name(), 'ttl', 'end', 'old', *partial)})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +271,7 @@ class Written:
     """The new version. After a failed `compare_and_set`, the current one."""
     receipt: Receipt
     sum: int | None = None
-    """The counter after a strict or sequential `add`."""
+    """The new number after a strict or sequential `add`."""
     failed_condition: int | None = None
     """The index of a condition of a transaction that did not hold."""
     existed: list[bool] | None = None

@@ -21,6 +21,7 @@ from http.client import HTTPConnection
 from http.cookies import SimpleCookie
 from pathlib import Path
 from unittest import TestCase
+from urllib.parse import urlsplit
 
 from django.conf import settings
 
@@ -28,6 +29,7 @@ import latitude
 from latitude import _fixture
 from latitude.django import _shared
 from latitude.django.cache import LatitudeCache
+from latitude.django.sessions import SessionStore
 
 TESTS = Path(__file__).parent
 EXAMPLES = TESTS.parent / "examples"
@@ -74,23 +76,25 @@ class Browser:
                         del self.cookies[name]
             return response.status, response.read().decode()
 
-    def succeed(self, region: str, page: str = "", body: str | None = None, *, is_blocked: bool = False) -> str:
-        """A busy machine can miss a timeout. So this repeats a request after an error, or a needless new session."""
+    def succeed(self, region: str, page: str = "", body: str | None = None, *, is_rejected: bool = False) -> str:
+        """A busy machine can miss a timeout, so this repeats a request after an error."""
         before = self.cookies
         for _ in range(4):
             self.cookies = dict(before)
             status, text = self.send(region, page, body)
-            if status != 500 and (body is not None or is_blocked == (self.cookies.get(TOKEN) != before.get(TOKEN))):
-                check.assertIn(status, (200, 302), f"/{page} in {region}")
-                return text
-        raise AssertionError(f"/{page} in {region} has status {status} and turns {before} into {self.cookies}")
+            if status != 500:
+                break
+        check.assertIn(status, (200, 302), f"/{page} in {region}")
+        if body is None:
+            check.assertEqual(self.cookies.get(TOKEN) != before.get(TOKEN), is_rejected, f"/{page} in {region}")
+        return text
 
     def post(self, region: str, page: str, item: str = "") -> None:
         self.succeed(region, page, f"item={item}")
 
-    def cart(self, region: str, *, is_blocked: bool = False) -> set[str] | None:
-        """None if the user is not logged in. The page must replace the token exactly if that `is_blocked`."""
-        text = self.succeed(region, is_blocked=is_blocked)
+    def cart(self, region: str, *, is_rejected: bool = False) -> set[str] | None:
+        """None if the user is not logged in. The page must replace the token exactly if that `is_rejected`."""
+        text = self.succeed(region, is_rejected=is_rejected)
         found = re.search(r"Logged in as ada\. Cart: \[(.*)\]", text)
         assert found or "Not logged in" in text, text
         return set(found[1].replace(",", "").split()) if found else None
@@ -99,9 +103,9 @@ class Browser:
         if (cart := self.cart(region)) != set(items):
             raise LoginLost(f"the cart in {region} is {cart}, not {items}")
 
-    def expect_error(self, region: str, page: str = "") -> None:
+    def expect_error(self, region: str, page: str = "", body: str | None = None) -> None:
         before = self.cookies[LOGIN], self.cookies[TOKEN]
-        check.assertEqual(self.send(region, page)[0], 500)
+        check.assertEqual(self.send(region, page, body)[0], 500)
         check.assertEqual((self.cookies.get(LOGIN), self.cookies.get(TOKEN)), before)
 
     def log_in_everywhere(self) -> None:
@@ -155,15 +159,33 @@ def a_save_does_not_undo_a_logout(user: Browser, logout_in: str, save_in: str) -
     thief.expect_gone(user)
 
 
-def a_blocked_user_sees_the_state_of_the_region(user: Browser) -> Story:
+def a_save_beyond_the_cut_is_not_overwritten(user: Browser) -> Story:
     user.log_in_everywhere()
     yield
     user.post("eu", "add", "tea")
-    check.assertEqual(user.cart("ap", is_blocked=True), set())
+    user.expect_error("ap")
     yield
-    user.post("ap", "add", "milk")
+    user.expect_error("ap", "add", "item=milk")
     yield
-    user.expect("eu", "milk")
+    user.expect("ap", "tea")
+
+
+def a_save_keeps_a_blocked_token(cluster: latitude.testing.Cluster) -> Story:
+    store = SessionStore()
+    store.create()
+    yield
+    with latitude.connect(cluster.url("eu")) as eu:
+        eu.keyspace("logins").put("elsewhere", "", level="causal")
+        store._token = eu.token
+    store["cart"] = ["milk"]
+    check.assertRaises(latitude.LatitudeError, store.save)
+    check.assertRaises(latitude.LatitudeError, store.delete, "another-login")
+    check.assertEqual(store._token, eu.token)
+    yield
+    # No load has failed, so the logout itself finds the token blocked.
+    store.flush()
+    check.assertNotEqual(store._token, eu.token)
+    yield
 
 
 def a_login_beyond_the_cut_is_an_error(user: Browser, page: str) -> Story:
@@ -192,18 +214,20 @@ def a_login_beyond_the_cut_can_end(user: Browser, page: str, *, forges: bool) ->
     old.expect_gone(user)
 
 
-def a_logout_holds_although_its_view_fails(user: Browser) -> Story:
+def a_logout_holds_although_its_view_finds_no_user(user: Browser) -> Story:
     yield
     user.post("eu", "login")
     old = user.copy()
     user.expect_error("ap", "guarded")
     yield
-    check.assertEqual(user.send("ap", "guarded", "")[0], 500)
+    user.post("ap", "guarded")
     check.assertNotIn(LOGIN, user.cookies)
     yield
-    # The error has set no token. The next write in `ap` reaches the other regions after the logout.
-    user.post("ap", "login")
     old.expect_gone(user)
+
+
+def url_of(cluster: latitude.testing.Cluster, region: str, keyspace: str) -> str:
+    return urlsplit(cluster.url(region))._replace(path=f"/{keyspace}").geturl()
 
 
 def the_cache_needs_a_quorum_only_for_conditions(cluster: latitude.testing.Cluster) -> Story:
@@ -226,7 +250,41 @@ def the_cache_needs_a_quorum_only_for_conditions(cluster: latitude.testing.Clust
 def the_cache_grants_no_lock_without_a_quorum(cluster: latitude.testing.Cluster) -> Story:
     yield
     # This URL differs from that of the other story, so it has another session.
-    check.assertRaises(latitude.LatitudeError, LatitudeCache(cluster.url("ap") + "/cache", {}).add, "lock", 1)
+    check.assertRaises(latitude.LatitudeError, LatitudeCache(url_of(cluster, "ap", "cache"), {}).add, "lock", 1)
+    yield
+    yield
+
+
+def a_default_loses_to_a_write_beyond_the_cut(cluster: latitude.testing.Cluster) -> Story:
+    here, there = (LatitudeCache(url_of(cluster, region, "prices"), {}) for region in ("ap", "eu"))
+    check.assertFalse(here.has_key("tea") or there.has_key("tea"))
+    yield
+
+    def slow_query() -> str:
+        time.sleep(0.5)
+        there.set("tea", "new")
+        time.sleep(0.5)
+        return "old"
+
+    check.assertEqual((here.get_or_set("tea", slow_query), here.get("tea")), ("old", "old"))
+    yield
+    yield
+    in_ap, in_eu = (_shared.keyspace(url_of(cluster, region, "prices"), "cache").db for region in ("ap", "eu"))
+    in_ap.join(in_eu.token)
+    check.assertEqual(here.get("tea"), "new")
+
+
+def a_cache_of_the_region_limits_rates_in_a_cut(cluster: latitude.testing.Cluster) -> Story:
+    """It has the settings of the guide, and makes the calls of django-allauth and django-ratelimit."""
+    with latitude.connect(cluster.url("ap")) as db:
+        db.ensure_keyspace("cache_ap", place={"ap": 1})
+    cache = LatitudeCache(url_of(cluster, "ap", "cache_ap"), {})
+    cache.add("attempts", 0, None)
+    yield
+    for attempt in 1, 2, 3:
+        check.assertEqual([cache.add("lock", True), cache.add("lock", True)], [True, False])
+        check.assertEqual((cache.add("attempts", 0), cache.incr("attempts")), (False, attempt))
+        cache.delete("lock")
     yield
     yield
 
@@ -239,8 +297,8 @@ def fails(story: Story, error: type[AssertionError]) -> Story:
 def stories(cluster: latitude.testing.Cluster) -> Iterator[Story]:
     for form in "sync", "async":
         yield everything_works_in_the_region_that_is_cut_off(Browser(form))
-        yield a_blocked_user_sees_the_state_of_the_region(Browser(form))
-        yield a_logout_holds_although_its_view_fails(Browser(form))
+        yield a_save_beyond_the_cut_is_not_overwritten(Browser(form))
+        yield a_logout_holds_although_its_view_finds_no_user(Browser(form))
         for page in "", "careless":
             yield a_login_beyond_the_cut_is_an_error(Browser(form), page)
         for page in "logout", "login":
@@ -252,6 +310,9 @@ def stories(cluster: latitude.testing.Cluster) -> Iterator[Story]:
         yield fails(a_save_does_not_undo_a_logout(Browser("one key"), *sides), LogoutUndone)
     yield the_cache_needs_a_quorum_only_for_conditions(cluster)
     yield the_cache_grants_no_lock_without_a_quorum(cluster)
+    yield a_default_loses_to_a_write_beyond_the_cut(cluster)
+    yield a_cache_of_the_region_limits_rates_in_a_cut(cluster)
+    yield a_save_keeps_a_blocked_token(cluster)
 
 
 @contextlib.contextmanager
@@ -320,13 +381,13 @@ def through_an_outage(stranger: Browser) -> None:
             with _fixture.run(program, "start", "--fixture", f"--listen={address}", "--log-level=off"):
                 with latitude.connect(f"latitude://{address}", timeout=SECONDS) as db:
                     db.get("ready")
-                check.assertIsNone(stranger.copy().cart("alone", is_blocked=True))
+                check.assertIsNone(stranger.copy().cart("alone", is_rejected=True))
                 stranger.post("alone", "login")
                 stranger.expect("alone")
 
 
 if __name__ == "__main__":
-    settings.configure(LATITUDE_TIMEOUT=5)
     with latitude.testing.cluster() as three_regions:
+        settings.configure(SECRET_KEY="secret", LATITUDE_SESSION_URL=three_regions.url("ap"), LATITUDE_TIMEOUT=5)
         logged_in = through_a_partition(three_regions)
     through_an_outage(logged_in)

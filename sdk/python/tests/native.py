@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 import warnings
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ from typing import Any
 from unittest.mock import patch
 
 import latitude
-from latitude import ops
+from latitude import _connection, ops
 from latitude._span import Span
 
 URL, ADDRESS, BINARY = sys.argv.pop(1), f"127.0.0.1:{sys.argv.pop(1)}", sys.argv.pop(1)
@@ -39,6 +40,21 @@ class Calls(unittest.TestCase):
         self.assertTrue(self.db.take("buffer", 100, per=HOUR))
         with self.db.lock("buffer", ttl=HOUR, wait=HOUR), self.db.watch_key("buffer") as watch:
             self.assertIsNone(watch.next(timedelta(milliseconds=1)))
+
+    def test_takes_share_a_thread_which_ends_when_it_is_idle(self) -> None:
+        def has_sender() -> bool:
+            return any(connection._sender._is_running for connection in list(_connection._open))
+
+        self.enterContext(patch("latitude._sender._IDLE_SECONDS", 0.5))
+        with patch.object(_connection, "start_thread", wraps=_connection.start_thread) as started:
+            for _ in range(2):
+                before = started.call_count
+                self.assertTrue(all(self.db.take("threads", 1000) for _ in range(100)))
+                self.assertLess(started.call_count - before, 10)
+                deadline = time.monotonic() + 60
+                while has_sender():
+                    self.assertLess(time.monotonic(), deadline)
+                    time.sleep(0.02)
 
     def test_a_unix_time_as_a_ttl_is_named_as_the_cause(self) -> None:
         self.assertRaisesRegex(latitude.LatitudeError, "looks like a Unix time", self.db.put, "k", "v", ttl=1.8e9)

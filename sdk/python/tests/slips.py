@@ -1,18 +1,22 @@
 """Ordinary mistakes end in an error or a warning. It starts its nodes from LATITUDE_BIN."""
 
 import asyncio
+import functools
 import http.client
+import math
 import os
 import tempfile
 import unittest
 import warnings
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 from unittest.mock import patch
 
 import latitude
 from latitude import LatitudeError, LatitudeWarning, Transaction, _greeting, aio, ops
 from latitude._wait import TaskWaiter
+
+HOUR = 3600
 
 
 class Slips(unittest.IsolatedAsyncioTestCase):
@@ -31,6 +35,74 @@ class Slips(unittest.IsolatedAsyncioTestCase):
 
     def append(self, handle: latitude.Client, key: str) -> None:
         self.db.transaction(lambda tx: tx.put(handle, key, (tx.get(handle, key) or b"") + b"x"))
+
+    def state(self, key: str) -> tuple[bytes | None, int]:
+        """The value of a key, and the hours until its expiry. 0: it has none."""
+        entry = self.db.get(key)
+        return entry.value, math.ceil((entry.ttl or 0) / HOUR - 0.1)
+
+    async def test_a_write_can_keep_the_expiry(self) -> None:
+        # The level and the TTL of the handle must not apply.
+        weak = self.db.keyspace("default", level="causal", accept=["eventual"], ttl=9 * HOUR)
+        put = functools.partial(ops.put, value="1", keep_expiry=True)
+        writes: list[Callable[[str], object]] = [
+            lambda key: weak.put(key, "1", keep_expiry=True),
+            lambda key: weak.put_json(key, 1, keep_expiry=True),
+            lambda key: weak.compare_and_set(key, self.db.get(key).version, "1", keep_expiry=True),
+            lambda key: weak.update(key, lambda _: "1", keep_expiry=True),
+            lambda key: weak.batch([put(key)]),
+            lambda key: weak.transact([], [put(key)]),
+            lambda key: self.db.commit([(weak, [], [put(key)])]),
+            lambda key: self.db.transaction(lambda tx: tx.put_json(weak, key, 1, keep_expiry=True)),
+        ]
+        for number, write in enumerate(writes):
+            self.db.batch([ops.put(f"{number}/expiring", "", ttl=2 * HOUR), ops.put(f"{number}/lasting", "")])
+            for key, hours in (f"{number}/expiring", 2), (f"{number}/lasting", 0), (f"{number}/new", 9):
+                write(key)
+                self.assertEqual(self.state(key), (b"1", hours), key)
+        await self.aio.put("0/expiring", "2", keep_expiry=True)
+        await self.aio.update("0/new", lambda _: latitude.DELETE, keep_expiry=True)
+        self.assertEqual([self.state("0/expiring"), self.state("0/new")], [(b"2", 2), (None, 0)])
+
+        with self.assertRaisesRegex(LatitudeError, "LEVEL_NOT_FOR_CONDITION"):
+            self.db.put("never", "v", keep_expiry=True, level="causal")
+        mistakes: list[Any] = [
+            (self.db.put_if_absent, "never", "v"),
+            (self.db.add, "never", 1),
+            (self.db.batch, [put("never")]),
+            (self.db.transact, [], [put("never")]),
+            (self.db.keyspace, "default"),
+        ]
+        for call in mistakes:
+            self.assertRaisesRegex(TypeError, "no option `keep_expiry`", *call, keep_expiry=True)
+
+    def test_a_transaction_keeps_the_expiry_of_its_earlier_write(self) -> None:
+        def write_twice(key: str, earlier: ops.Operation, tx: Transaction) -> None:
+            tx.write(self.db, earlier)
+            tx.put(self.db, key, "last", keep_expiry=True, ttl=9 * HOUR)
+            self.assertEqual([tx.get(self.db, key), tx.scan(self.db, key)[0].value], [b"last"] * 2)
+
+        for key, earlier, hours in [
+            ("expiring", ops.put("expiring", "", ttl=3 * HOUR), 3),
+            ("lasting", ops.put("lasting", ""), 0),
+            ("deleted", ops.delete("deleted"), 9),
+            ("kept", ops.put("kept", "", keep_expiry=True, ttl=3 * HOUR), 2),
+            ("new", ops.put("new", "", keep_expiry=True, ttl=3 * HOUR), 3),
+        ]:
+            if key != "new":
+                self.db.put(key, "", ttl=2 * HOUR)
+            self.db.transaction(functools.partial(write_twice, key, earlier))
+            self.assertEqual(self.state(key), (b"last", hours), key)
+
+    def test_an_add_changes_the_integer_in_a_register(self) -> None:
+        self.db.put("coins", "5", ttl=2 * HOUR)
+        self.assertEqual(self.db.keyspace("default", level="causal").add("coins", -7).sum, -2)
+        self.assertEqual(self.state("coins"), (b"-2", 2))
+        self.assertRaisesRegex(LatitudeError, "LEVEL_NOT_FOR_CONDITION", self.db.add, "coins", 1, level="causal")
+        numbers = {str(number): number for number in (-(2**63), 2**63 - 1, 42)}
+        for text in *numbers, str(2**63), "07", "+7", "7 ", "-", "":
+            self.db.put("text", text)
+            self.assertEqual(self.db.get("text").counter, numbers.get(text, 0))
 
     def test_only_handles_of_the_same_cluster_work(self) -> None:
         with latitude.testing.node() as node, latitude.connect(node.url, timeout=60) as foreign:

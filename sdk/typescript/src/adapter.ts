@@ -11,6 +11,8 @@ const TIMEOUT_MS = 2000;
 const SETUP_MS = 15_000;
 // The longest TTL that a node accepts.
 const TTL_MS_MAX = 3650 * 86_400_000;
+// A keyspace with such a name exists while a restore is unfinished.
+const OF_A_RESTORE = /^restore\.[0-9a-f]{16}$/;
 
 export interface AdapterOptions {
   /** As for `connect`. It can name the keyspace, which must not be `default`. */
@@ -22,8 +24,12 @@ export interface AdapterOptions {
 }
 
 interface Shared {
-  client: Promise<Client>;
+  /** Undefined after a failure. */
+  client?: Promise<Client>;
   users: Set<Database>;
+  addresses: string;
+  /** The id of the first cluster that an open adapter has found at these addresses. */
+  firstCluster?: string;
 }
 
 // The clients of this process, by keyspace and URL.
@@ -34,6 +40,7 @@ export class Database {
   readonly #url: string;
   readonly #keyspace: string;
   readonly #name: string;
+  readonly #addresses: string;
   readonly #defaults: { level: Level; timeoutMs: number };
   readonly #valueLimit: number | undefined;
 
@@ -45,21 +52,28 @@ export class Database {
     this.#keyspace = parsed.keyspace || keyspace;
     if (this.#keyspace === "default") throw invalid("the store needs its own keyspace: name another one than `default`");
     this.#name = `${this.#keyspace} ${url}`;
+    this.#addresses = parsed.seeds.toSorted().join();
     this.#defaults = { level: level ?? parsed.level ?? "causal", timeoutMs: milliseconds(timeoutMs, "timeoutMs") };
     this.#valueLimit = valueLimit;
   }
 
-  /** A handle with the client's own session. After a failure, the next call connects again. */
+  /** A handle with the client's own session. After a failure, or the loss of the cluster, the next call connects again. */
   async open(): Promise<Client> {
-    const shared = clients.get(this.#name) ?? { client: this.#connect(), users: new Set() };
+    const shared = clients.get(this.#name) ?? { users: new Set(), addresses: this.#addresses };
     clients.set(this.#name, shared);
     shared.users.add(this);
-    try {
-      return (await shared.client).keyspace(this.#keyspace, this.#defaults);
-    } catch (error) {
-      if (clients.get(this.#name) === shared) clients.delete(this.#name);
+    const connecting = (shared.client ??= this.#connect(shared));
+    const forget = () => {
+      if (shared.client === connecting) shared.client = undefined;
+    };
+    const client = await connecting.catch((error: unknown) => {
+      forget();
       throw error;
-    }
+    });
+    if (!client.cluster.isReplaced) return client.keyspace(this.#keyspace, this.#defaults);
+    forget();
+    client.close();
+    return this.open();
   }
 
   /** Closes the client, unless another adapter uses it. */
@@ -67,14 +81,18 @@ export class Database {
     const shared = clients.get(this.#name);
     if (!shared?.users.delete(this) || shared.users.size) return;
     clients.delete(this.#name);
-    (await shared.client.catch(() => undefined))?.close();
+    (await shared.client?.catch(() => undefined))?.close();
   }
 
-  async #connect(): Promise<Client> {
+  async #connect(shared: Shared): Promise<Client> {
     const client = await connect(this.#url, { timeoutMs: this.#defaults.timeoutMs });
     const timeoutMs = Math.max(this.#defaults.timeoutMs, SETUP_MS);
+    const earlier = clients.values().find(({ addresses, firstCluster }) => addresses === shared.addresses && firstCluster);
+    shared.firstCluster ??= earlier?.firstCluster ?? client.cluster.id;
     try {
-      await client.ensureKeyspace(this.#keyspace, { defaultLevel: "causal", valueLimit: this.#valueLimit, timeoutMs });
+      const isFirstCluster = client.cluster.id === shared.firstCluster;
+      await this.#checkRestored(client, isFirstCluster, timeoutMs);
+      if (isFirstCluster) await client.ensureKeyspace(this.#keyspace, { defaultLevel: "causal", valueLimit: this.#valueLimit, timeoutMs });
       // The replicas of a new keyspace reject causal requests at first, possibly for longer than one timeout.
       await client.session().keyspace(this.#keyspace).get("ready", { level: "causal", timeoutMs });
     } catch (error) {
@@ -82,6 +100,26 @@ export class Database {
       throw error;
     }
     return client;
+  }
+
+  /** In an empty or half-filled keyspace, the site would log its users out, and its writes would block the restore. */
+  async #checkRestored(client: Client, isFirstCluster: boolean, timeoutMs: number): Promise<void> {
+    const names = (await client.listKeyspaces({ timeoutMs })).map(({ name }) => name);
+    const isMissing = !names.includes(this.#keyspace);
+    for (const restore of names.filter((name) => OF_A_RESTORE.test(name))) {
+      // The restore of another keyspace must not stop the new processes of a running site.
+      if (isFirstCluster && !isMissing && !(await this.#isFilling(client, restore))) continue;
+      throw new LatitudeError("KEYSPACE_UNKNOWN", `the cluster has an unfinished restore: finish it, or drop the keyspace "${restore}"`);
+    }
+    if (isFirstCluster || !isMissing) return;
+    const problem = `which lacks the keyspace "${this.#keyspace}": restore or create it`;
+    throw new LatitudeError("KEYSPACE_UNKNOWN", `the nodes now belong to another cluster, ${problem}`);
+  }
+
+  /** A restore has a key for each keyspace that it fills. The site may lack the right or the quorum to read it. */
+  async #isFilling(client: Client, restore: string): Promise<boolean> {
+    const progress = client.session().keyspace(restore).get(this.#keyspace, { level: "strict" });
+    return progress.then(({ exists }) => exists, () => false);
   }
 }
 

@@ -101,7 +101,7 @@ export class Context {
 }
 
 function mayTakeLong({ operation, level, moment }: Command): boolean {
-  if (moment) return true;
+  if (moment || operation?.case === "deletePrefix") return true;
   if (operation?.case === "commit") {
     return Boolean(operation.value.conditions?.some(({ condition }) => condition?.expected?.case === "span"));
   }
@@ -190,7 +190,7 @@ class Call {
           if (session.blocked && session.blocked.scope === this.#scope && outcome.result.case !== "join") {
             session.blocked = undefined;
           }
-          if (this.#isAway) await this.#finishDetour(outcome);
+          if (this.#link?.isDetour) await this.#finishDetour(outcome);
           return outcome;
         }
         this.#isUnknown ||= this.#isWrite && outcome.mayHaveApplied;
@@ -230,8 +230,9 @@ class Call {
     const { records } = this.context.session;
     if (!this.#isWrite || !records.size) return;
     // The caller may have reused the buffers of its keys.
-    const addresses = addressesOf(fromBinary(pb.CommandSchema, this.#body));
-    for (const record of records) record.add(addresses);
+    const write = fromBinary(pb.CommandSchema, this.#body);
+    const addresses = addressesOf(write);
+    for (const record of records) record.add(addresses, write.operation.case === "deletePrefix");
   }
 
   async #finishDetour(reply: pb.Reply): Promise<void> {

@@ -12,9 +12,10 @@ const DEFAULTS = ["timeoutMs", "level", "accept", "maxStalenessMs", "ackReplicas
 const QUERY = [...READ, "start", "end", "where", "snapshot"];
 const ROWS = ["after", "reverse", "keysOnly", "limit"];
 const AGGREGATE = [...QUERY, "sum", "min", "max", "top", "topBy"];
-const WATCH = [...LIMITS, "level", "initial", "position"];
+const WATCH = [...LIMITS, "level", "initial", "position", "everyChange", "sinceMs"];
 const LOCK = [...LIMITS, "ttlMs", "value", "keyspace", "ackReplicas"];
-const KEYSPACE = [...LIMITS, "type", "group", "logOnly", "defaultLevel", "defaultTtlMs", "ranges", "place", "valueLimit"];
+const SETTINGS = ["type", "group", "logOnly", "defaultLevel", "defaultTtlMs", "ranges", "place", "valueLimit", "keepChangesMs"];
+const KEYSPACE = [...LIMITS, ...SETTINGS];
 
 const APPLIED = {
   connect: [...DEFAULTS, "signal", "token", "maxInFlight"],
@@ -27,11 +28,12 @@ const APPLIED = {
   "tx.scan": ["start", "end", ...ROWS],
   count: AGGREGATE,
   aggregate: AGGREGATE,
-  put: [...EXPIRING, "context"],
+  put: [...EXPIRING, "keepExpiry", "context"],
+  putIfAbsent: CONDITIONAL,
   delete: [...WRITE, "context"],
   deletePrefix: LIMITS,
-  compareAndSet: CONDITIONAL,
-  update: [...LIMITS, "ttlMs", "ackReplicas"],
+  compareAndSet: [...CONDITIONAL, "keepExpiry"],
+  update: [...LIMITS, "ttlMs", "keepExpiry", "ackReplicas"],
   add: [...EXPIRING, "least", "most"],
   reset: CONDITIONAL,
   setAdd: EXPIRING,
@@ -79,12 +81,14 @@ const HARMLESS: Partial<Record<CallName, string[]>> = {
 };
 // A write that ignored such an option would never expire, lose its condition, or reach another keyspace.
 const EXPIRY = /^(ttl|expires?_?(in|after)|[ep]x$)/i;
-const RESTRICTION = /^(least|most|where|keyspace|[nx]x|[NX]X|if[A-Z_].*)$/;
+const RESTRICTION = /^(least|most|where|keyspace|keep_?[eE]xpiry|[nx]x|[NX]X|if[A-Z_].*)$/;
 const ALIASES: Record<string, string> = {
   min: "least",
   max: "most",
   minimum: "least",
   maximum: "most",
+  keepTtl: "keepExpiry",
+  KEEPTTL: "keepExpiry",
   level: "defaultLevel",
   ttl: "defaultTtlMs",
   ttlMs: "defaultTtlMs",

@@ -24,6 +24,7 @@ import type {
   Expiring,
   Filter,
   HomeOptions,
+  KeepingExpiry,
   KeyspaceSettings,
   Limits,
   LockOptions,
@@ -40,7 +41,7 @@ import type {
   WatchOptions,
 } from "./options.js";
 import type { Entry, Part, Taken, Version, Written } from "./results.js";
-import { entry, part, resultOf, written } from "./results.js";
+import { entry, pageEntries, part, resultOf, written } from "./results.js";
 import { pages, select } from "./scan.js";
 import { decodeToken, Session } from "./session.js";
 import { span, successor } from "./span.js";
@@ -69,8 +70,9 @@ const AGGREGATE_RUNS_MAX = 3;
 const TOP_MAX = 1000;
 // The least default timeout of admin calls. The ranges of a new keyspace must elect leaders.
 const ADMIN_TIMEOUT_MS = 30_000;
+const NEED_LOG = ["compareAndSet", "compareAndSetKeepingExpiry", "putKeepingExpiry", "transact", "counterReset"];
 // The operations that do not get the TTL of their handle or batch.
-const WITHOUT_TTL = ["get", "getMany", "getPart", "scan", "query", "delete", "touch", "persist", "commit"];
+const WITHOUT_TTL = ["get", "getMany", "getPart", "scan", "query", "delete", "deletePrefix", "touch", "persist", "commit"];
 
 /** The URL is `latitude://[USER[:PASSWORD]@]HOST[:PORT],…[/KEYSPACE][?level=…&region=…&ca=…&cert=…&key=…]`. */
 export async function connect(url: string, options: ConnectOptions = {}): Promise<Client> {
@@ -98,7 +100,6 @@ export class Client {
   readonly #keyspace: string;
   readonly #defaults: Defaults & Expiring;
   /** For the access log: the length of the prefix that the handle is deleting. */
-  #deletedPrefixLen: number | undefined;
 
   /** @internal */
   constructor(context: Context, keyspace: string, defaults: Defaults & Expiring) {
@@ -110,6 +111,12 @@ export class Client {
   /** @internal */
   setTracer(tracer: Tracer): void {
     this.#context.nodes.tracer = tracer;
+  }
+
+  /** @internal The client's cluster. It is replaced if all addresses lead to another one, which only a new client can use. */
+  get cluster(): { id: string; isReplaced: boolean } {
+    const { clusterId, isForeign } = this.#context.nodes;
+    return { id: clusterId, isReplaced: isForeign };
   }
 
   /** Closes this handle and all that share its connection, with their watches. Locks expire after their TTL. */
@@ -223,7 +230,7 @@ export class Client {
       );
     for await (const { reply, result, isSnapshot } of pages(read, select(prefix, options), options.snapshot)) {
       result.warnings.forEach(warn);
-      for (const row of result.rows) yield Object.assign(entry(row.key, row, reply), { snapshot: isSnapshot });
+      for (const row of pageEntries(reply, isSnapshot)) yield row;
     }
   }
 
@@ -270,14 +277,14 @@ export class Client {
   async update(
     key: Data,
     change: (old: Uint8Array | undefined) => Data | null | Promise<Data | null>,
-    options: Limits & Expiring & Pick<Options, "ackReplicas"> = {},
+    options: Limits & Expiring & KeepingExpiry & Pick<Options, "ackReplicas"> = {},
   ): Promise<Uint8Array | undefined> {
     checkOptions("update", options);
-    const { timeoutMs, signal, ttlMs, ackReplicas } = options;
+    const { timeoutMs, signal, ttlMs, keepExpiry, ackReplicas } = options;
     const [pinned, deadline] = [this.#pinned(), this.#deadline(options)];
     const name = copy(key);
     const read: Options = { timeoutMs, signal, level: "strict", accept: [] };
-    const write = { timeoutMs, signal, ttlMs, ackReplicas };
+    const write = { timeoutMs, signal, ttlMs, keepExpiry, ackReplicas };
     let contendedCall: bigint | undefined;
     for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, 100)) {
       const reply = await pinned.#execute(ops.get(name, read), read, { contendedCall });
@@ -295,13 +302,13 @@ export class Client {
   }
 
   /** Writes a register, or replaces the siblings that `context` names. */
-  async put(key: Data, value: Data, options: Options & Expiring & Replacing = {}): Promise<Written> {
+  async put(key: Data, value: Data, options: Options & Expiring & KeepingExpiry & Replacing = {}): Promise<Written> {
     checkOptions("put", options);
     return written(await this.#execute(ops.put(key, value, options), options));
   }
 
   /** Like `put`, and encodes the value as JSON. */
-  async putJson(key: Data, value: unknown, options: Options & Expiring & Replacing = {}): Promise<Written> {
+  async putJson(key: Data, value: unknown, options: Options & Expiring & KeepingExpiry & Replacing = {}): Promise<Written> {
     return this.put(key, encodeJson(value), options);
   }
 
@@ -331,29 +338,14 @@ export class Client {
     }
     const strict = { timeoutMs: options.timeoutMs, signal: options.signal, level: "strict", accept: [] } as const;
     const pinned = this.#pinned();
-    pinned.#deletedPrefixLen = encode(prefix).length;
-    const read = (scan: pb.Scan) =>
-      pinned.#execute({ operation: { case: "scan", value: { ...scan, limit: BATCH_WINDOW, fullPage: false } } }, strict);
+    const value: { prefix: Uint8Array; page?: Uint8Array } = { prefix: copy(prefix) };
     let deleted = 0;
-    let isFlag: boolean | undefined;
-    const deleteRows = async (rows: pb.Row[]) => {
-      if (!rows[0]) return;
-      isFlag ??= resultOf(await pinned.#execute(ops.get(rows[0].key), strict), "get").typed?.value.case === "flag";
-      // A flag has no delete: it is absent when it is off.
-      const results = await pinned.batch(rows.map(({ key }) => (isFlag ? ops.disable(key) : ops.delete(key))), strict);
-      const failures = results.filter((outcome) => outcome instanceof LatitudeError);
-      deleted += rows.length - failures.length;
-      if (failures[0]) throw failures.find(({ outcome }) => outcome === "unknown") ?? failures[0];
-    };
-    const unread = pages(read, select(prefix, { keysOnly: true }));
     try {
-      for (let page = await unread.next(); !page.done; ) {
-        // The next page is read during the deletes, so a page costs one round trip.
-        const [next, done] = await Promise.allSettled([unread.next(), deleteRows(page.value.result.rows)]);
-        if (done.status === "rejected") throw done.reason;
-        if (next.status === "rejected") throw next.reason;
-        page = next.value;
-      }
+      do {
+        const result = resultOf(await pinned.#execute({ operation: { case: "deletePrefix", value } }, strict), "deletePrefix");
+        deleted += Number(result.deleted);
+        value.page = result.nextPage;
+      } while (value.page.length);
     } catch (error) {
       throw deleted ? unfinished(error, `${deleted} keys are deleted`) : error;
     }
@@ -365,17 +357,22 @@ export class Client {
     key: Data,
     expected: Data | Version | VersionJson | undefined,
     next: Data | undefined,
-    options: Options & Expiring = {},
+    options: Options & Expiring & KeepingExpiry = {},
   ): Promise<Written> {
     checkOptions("compareAndSet", options);
     return written(await this.#execute(ops.compareAndSet(key, expected, next, options), options));
   }
 
   async putIfAbsent(key: Data, value: Data, options: Options & Expiring = {}): Promise<Written> {
-    return this.compareAndSet(key, undefined, encode(value), options);
+    checkOptions("putIfAbsent", options);
+    return written(await this.#execute(ops.compareAndSet(key, undefined, encode(value), options), options));
   }
 
-  /** Adds to a counter, unless the sum would leave the bounds. */
+  /**
+   * Adds to a counter or to a register, unless the sum would leave the bounds. A register must be absent or hold a
+   * decimal 64-bit integer, and needs level strict or sequential. It keeps its expiry, unless the call or the handle
+   * has a TTL.
+   */
   async add(key: Data, amount: bigint, options: Options & Bounds & Expiring = {}): Promise<Written> {
     checkOptions("add", options);
     return written(await this.#execute(ops.add(key, amount, options), options));
@@ -514,11 +511,15 @@ export class Client {
   }
 
   #watch(prefix: Data, options: WatchOptions): Watch {
+    const sinceMs = options.sinceMs === undefined ? 0 : milliseconds(options.sinceMs, "sinceMs");
+    if (sinceMs && options.initial) throw invalid("a watch cannot have both `initial` and `sinceMs`: remove one of them");
     const request = {
       keyspace: this.#keyspace,
       ...span(prefix, options.start, options.end),
       level: level(options.level ?? this.#defaults.level),
       initial: options.initial ?? false,
+      everyChange: Boolean(options.everyChange || sinceMs),
+      sinceMs: BigInt(sinceMs),
     };
     return new Watch(this.#context, request, this.#timeoutMs(options), options);
   }
@@ -621,9 +622,7 @@ export class Client {
     const stalenessMs = options.maxStalenessMs ?? defaults.maxStalenessMs;
     // Conditions need the log, so they ignore a weaker default of the handle.
     const isConditional =
-      operation.case === "compareAndSet" ||
-      operation.case === "transact" ||
-      operation.case === "counterReset" ||
+      NEED_LOG.includes(operation.case ?? "") ||
       (operation.case === "counterAdd" && (operation.value.least ?? operation.value.most) !== undefined);
     const chosen = level(options.level ?? (isConditional ? "strict" : defaults.level));
     // The fallbacks of a handle apply only to calls at a stronger level.
@@ -635,7 +634,6 @@ export class Client {
       region: this.#context.nodes.url.region,
       level: chosen,
       hasDefaultLevel: !options.level,
-      deletedPrefixLen: this.#deletedPrefixLen,
       accept: isConditional ? undefined : accept,
       maxStalenessMs:
         stalenessMs === undefined ? undefined : Math.min(milliseconds(stalenessMs, "maxStalenessMs"), 2 ** 32 - 1),

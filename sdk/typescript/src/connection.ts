@@ -33,6 +33,7 @@ export class Connection {
   readonly #host: string;
   readonly #security: Security | undefined;
   #isClosed = false;
+  #unaryCalls = 0;
 
   // Every message passes one of these two. If one throws, gRPC drops the message and fails its call.
   readonly #toBuffer = (bytes: Uint8Array): Buffer => {
@@ -59,13 +60,18 @@ export class Connection {
     if (authorization) this.#metadata.set("authorization", authorization);
   }
 
+  get hasUnaryCalls(): boolean {
+    return this.#unaryCalls > 0;
+  }
+
   unary(method: string, request: Uint8Array, timeoutMs: number): Promise<Uint8Array | Failure> {
     if (this.#isClosed) return Promise.resolve(this.failure(undefined));
-    return new Promise((resolve) => {
+    this.#unaryCalls++;
+    return new Promise<Uint8Array | Failure>((resolve) => {
       const [path, options] = [`/latitude.v1.${method}`, { deadline: Date.now() + timeoutMs }];
       const done = (error: unknown, reply?: Uint8Array) => resolve(reply ?? this.#explain(error));
       this.#track(this.#client.makeUnaryRequest(path, this.#toBuffer, this.#toBytes, request, this.#metadata, options, done));
-    });
+    }).finally(() => this.#unaryCalls--);
   }
 
   commands(): grpc.ClientDuplexStream<Uint8Array, Uint8Array> {

@@ -46,12 +46,7 @@ export class Detour {
     if (!link || link !== this.#link) return;
     this.#link = undefined;
     this.#triedUntil.set(link.connection.address, now() + RETURN_MS);
-    void this.#drain(link);
-  }
-
-  async #drain(link: Link): Promise<void> {
-    while (!link.isIdle && !this.nodes.closed.aborted) await sleep(SEARCH_MS);
-    link.leave();
+    void link.leaveWhenIdle(this.nodes.closed);
   }
 
   async #find(home: Link): Promise<void> {

@@ -32,6 +32,8 @@ export interface KeyspaceInfo {
   place: Record<string, number>;
   /** The maximum size of a value in bytes. */
   valueLimit: number;
+  /** How long every change is kept. Absent if none is kept. */
+  keepChangesMs?: number;
 }
 
 /** The admin requests of one call. */
@@ -130,6 +132,7 @@ export class Keyspaces {
 
 function createRequest(name: string, settings: KeyspaceSettings): Uint8Array {
   const { type = "register", group = "", logOnly, defaultLevel, defaultTtlMs, ranges, place = {}, valueLimit } = settings;
+  const { keepChangesMs } = settings;
   if (!TYPES.includes(type)) throw invalid(`the types are ${TYPES.join(", ")}`);
   if (natural(valueLimit ?? 1, "valueLimit") < 1) throw invalid("`valueLimit` must be at least 1 byte");
   return serialize(pb.CreateKeyspaceRequestSchema, {
@@ -142,6 +145,7 @@ function createRequest(name: string, settings: KeyspaceSettings): Uint8Array {
     ranges,
     place: Object.entries(place).map(([region, replicas]) => ({ region, replicas })),
     valueLenMax: valueLimit,
+    keepChangesMs: keepChangesMs === undefined ? 0n : BigInt(milliseconds(keepChangesMs, "keepChangesMs")),
   });
 }
 
@@ -172,5 +176,6 @@ function info(raw: pb.KeyspaceStatus): KeyspaceInfo {
     ranges: raw.ranges,
     place: Object.fromEntries(raw.place.map(({ region, replicas }) => [region, replicas])),
     valueLimit: raw.valueLenMax,
+    ...(raw.keepChangesMs > 0n && { keepChangesMs: Number(raw.keepChangesMs) }),
   };
 }

@@ -55,8 +55,8 @@ export class KeyvLatitude extends EventEmitter {
     try {
       return (await this.getMany<Value>([key]))[0];
     } catch (error) {
-      // Keyv reports the errors of all other calls, but turns this one into a silent miss.
-      if (this.listenerCount("error")) this.emit("error", error);
+      // Keyv 5 turns this error into a silent miss. Keyv 6 reports it.
+      if (!this.#servesKeyv6 && this.listenerCount("error")) this.emit("error", error);
       throw error;
     }
   }

@@ -10,11 +10,12 @@ import type { Level, OperationId } from "./generated/latitude/v1/types_pb.js";
 import type { Ids } from "./ids.js";
 import { GRACE_MS, Parts, PATIENCE_MS, Progress } from "./progress.js";
 import type { Session, Slot } from "./session.js";
-import { now, real } from "./wait.js";
+import { now, real, sleep } from "./wait.js";
 
 const FRAME_COMMANDS_MAX = 1024;
 const FRAME_BYTES = 1 << 20;
 const SLOTS_MAX = 1023;
+const IDLE_CHECK_MS = 100;
 // Each attempt overwrites the same fields and encodes them at once. `create` would visit every field of the schema.
 const attemptFields = create(pb.CommandSchema);
 
@@ -72,13 +73,13 @@ export class Link {
     ids: Ids,
     /** An upper bound, from the fastest reply. */
     public roundTripMs = 0,
-    /** A detour uses no slots, because they merge the tokens of only one stream. */
-    readonly isDetour = false,
+    /** A detour takes no slots, because they merge the tokens of only one stream. A former home link is one too. */
+    public isDetour = false,
   ) {
     this.region = hello.region;
     this.node = hello.node;
     this.#ids = ids;
-    const length = isDetour ? 0 : Math.min(hello.sessionSlots, SLOTS_MAX);
+    const length = Math.min(hello.sessionSlots, SLOTS_MAX);
     this.#freeSlots = Array.from({ length }, (_, index) => length - index);
     this.#stream = connection.commands();
     this.#stream.on("data", (frame: Uint8Array) => this.#receive(frame));
@@ -108,8 +109,8 @@ export class Link {
 
   send({ body, id, idReplaceable, level, timeoutMs, isAlone }: Attempt, session: Session): Sent | Failure {
     if (this.hasFailed) return Failure.unsent("the connection has failed");
-    const held = session.slot?.link === this ? session.slot : undefined;
-    const sessionSlot = held?.number ?? this.#freeSlots.pop() ?? 0;
+    const held = !this.isDetour && session.slot?.link === this ? session.slot : undefined;
+    const sessionSlot = this.isDetour ? 0 : (held?.number ?? this.#freeSlots.pop() ?? 0);
     if (!sessionSlot && !isAlone && !this.isDetour) return Failure.overloaded("too many sessions have calls in flight");
     const slot = held ?? { link: this, number: sessionSlot, commands: 0 };
     if (!this.isDetour) session.slot = slot;
@@ -142,6 +143,13 @@ export class Link {
 
   leave(): void {
     this.#fail(Failure.unanswered(`the client has left ${this.connection.address}`));
+  }
+
+  /** Lets the calls in flight finish, unless the client is closed. */
+  async leaveWhenIdle(closed: AbortSignal): Promise<void> {
+    do await sleep(IDLE_CHECK_MS, closed).catch(() => {});
+    while (!closed.aborted && (!this.isIdle || this.connection.hasUnaryCalls));
+    this.leave();
   }
 
   #append(body: Uint8Array, rest: Uint8Array): void {

@@ -6,6 +6,7 @@ import { copy, type Data, encode, text } from "./data.js";
 import { invalid, LatitudeError, LockLostError, UnknownOutcomeError } from "./errors.js";
 import { isTemporary } from "./failure.js";
 import type { LockResult } from "./generated/latitude/v1/latitude_pb.js";
+import { LockWaiter } from "./lock-waiter.js";
 import type { LockOptions, TryLockOptions } from "./options.js";
 import { resultOf } from "./results.js";
 import { Session } from "./session.js";
@@ -76,19 +77,28 @@ export class Guard {
     const deadline = now() + waitMs;
     // However short the wait, a free lock is taken over a slow link.
     let tryMs = timeoutMs;
-    for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, 250)) {
-      let state = "is still held";
-      try {
-        const guard = await Guard.take(context, name, options, now() + tryMs);
-        if (guard) return guard;
-      } catch (error) {
-        if (options.signal?.aborted || !(error instanceof UnknownOutcomeError || isTemporary(error))) throw error;
-        if (error.reason === "SESSION_RESET") throw error;
-        state = `was not taken in time: ${error.message}`;
+    let waiter: LockWaiter | undefined;
+    try {
+      for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, 250)) {
+        let failure: string | undefined;
+        try {
+          const guard = await Guard.take(context, name, options, now() + tryMs);
+          if (guard) return guard;
+        } catch (error) {
+          if (options.signal?.aborted || !(error instanceof UnknownOutcomeError || isTemporary(error))) throw error;
+          if (error.reason === "SESSION_RESET") throw error;
+          failure = `was not taken in time: ${error.message}`;
+        }
+        if (now() >= deadline) {
+          throw new LatitudeError("DEADLINE_EXCEEDED", `the lock "${text(name)}" ${failure ?? "is still held"}`);
+        }
+        const jitteredMs = pauseMs * (0.5 + Math.random());
+        if (failure) await sleep(Math.min(jitteredMs, deadline - now()), options.signal);
+        else await (waiter ??= new LockWaiter(context.nodes, name, options, timeoutMs)).wait(jitteredMs, deadline);
+        tryMs = Math.min(timeoutMs, Math.max(deadline - now(), TRY_MS_MIN));
       }
-      if (now() >= deadline) throw new LatitudeError("DEADLINE_EXCEEDED", `the lock "${text(name)}" ${state}`);
-      await sleep(Math.min(pauseMs * (0.5 + Math.random()), deadline - now()), options.signal);
-      tryMs = Math.min(timeoutMs, Math.max(deadline - now(), TRY_MS_MIN));
+    } finally {
+      waiter?.close();
     }
   }
 

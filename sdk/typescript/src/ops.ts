@@ -8,7 +8,7 @@ import { type Data, encode, encodeAll } from "./data.js";
 import { invalid } from "./errors.js";
 import type * as pb from "./generated/latitude/v1/latitude_pb.js";
 import { versionFromJson, type VersionJson } from "./json.js";
-import type { Bounds, Expiring, Options, Replacing } from "./options.js";
+import type { Bounds, Expiring, KeepingExpiry, Options, Replacing } from "./options.js";
 import type { Entry, Version } from "./results.js";
 import { warnOfText } from "./version.js";
 import { warn } from "./warn.js";
@@ -60,9 +60,11 @@ export function get(key: Data, options?: Options): Operation {
   return checked("get", { case: "get", value: { key: encode(key) } }, notIndex(options));
 }
 
-export function put(key: Data, value: Data, options: WriteOptions & Replacing = {}): Operation {
-  const { context } = options;
-  return checked("put", { case: "put", value: { key: encode(key), value: encode(value), context } }, options);
+export function put(key: Data, value: Data, options: WriteOptions & KeepingExpiry & Replacing = {}): Operation {
+  const { context, keepExpiry, accept } = options;
+  if (accept?.length && keepExpiry) warn("the option `accept` has no effect on `put` with `keepExpiry`");
+  const kind = keepExpiry ? "putKeepingExpiry" : "put";
+  return checked("put", { case: kind, value: { key: encode(key), value: encode(value), context } }, options);
 }
 
 function remove(key: Data, options: Options & Replacing = {}): Operation {
@@ -76,14 +78,15 @@ export function compareAndSet(
   key: Data,
   expected: Data | Version | VersionJson | undefined,
   next: Data | undefined,
-  options: WriteOptions = {},
+  options: WriteOptions & KeepingExpiry = {},
 ): Operation {
   const value = {
     key: encode(key),
     expected: expected === undefined ? { case: "absent" as const, value: true } : valueOrVersion(expected),
     newValue: next === undefined ? undefined : encode(next),
   };
-  return checked("compareAndSet", { case: "compareAndSet", value }, options);
+  const kind = options.keepExpiry && next !== undefined ? "compareAndSetKeepingExpiry" : "compareAndSet";
+  return checked("compareAndSet", { case: kind, value }, options);
 }
 
 /** Only in a batch. It is applied if the key exists. */

@@ -54,12 +54,20 @@ export interface Expiring {
   ttlMs?: number;
 }
 
+export interface KeepingExpiry {
+  /**
+   * An existing register keeps its expiry or stays without one, and a TTL applies only to a new key. The write needs
+   * level strict or sequential.
+   */
+  keepExpiry?: boolean;
+}
+
 export interface Replacing {
   /** The `context` of the entry whose siblings the write replaces. */
   context?: Uint8Array;
 }
 
-/** The bounds of a counter's new sum, both inclusive. */
+/** The bounds of an add's new sum, both inclusive. */
 export interface Bounds {
   least?: bigint;
   most?: bigint;
@@ -110,6 +118,13 @@ export interface WatchOptions extends Span {
   initial?: boolean;
   /** Resumes after the `position` of another watch of the same keys. */
   position?: string;
+  /**
+   * Reports every change with its old value, also after a pause, or else a reset. It needs a keyspace with
+   * `keepChangesMs`, and level strict or sequential. Pass it again with a `position`.
+   */
+  everyChange?: boolean;
+  /** Begins this long ago, and implies `everyChange`. It excludes `initial`. A `position` overrides it. */
+  sinceMs?: number;
   /** Ends the watch with CANCELLED. */
   signal?: AbortSignal;
 }
@@ -167,4 +182,6 @@ export interface KeyspaceSettings {
   place?: Readonly<Record<string, number>>;
   /** The maximum size of a value in bytes, up to 8 MiB. The default is 1 MiB. */
   valueLimit?: number;
+  /** How long every change is kept, for watches with `everyChange`. */
+  keepChangesMs?: number;
 }

@@ -41,6 +41,7 @@ export interface Stored {
   version: Version | undefined;
   /** The time until the key expires. */
   ttlMs: number | undefined;
+  /** The sum of a counter, or the integer in a register, or else 0. */
   counter: bigint;
   elements: Uint8Array[];
   fields: [field: Uint8Array, value: Uint8Array][];
@@ -66,7 +67,10 @@ export interface Part extends Entry {
   size: number;
 }
 
-/** A change of a watched key. */
+/**
+ * A change of a watched key. The optional properties need a watch with `everyChange`. `old`, `partial` and `index` have
+ * no meaning in a reset or a `merged` event.
+ */
 export interface WatchEvent extends Stored {
   /**
    * After "reset", forget the keys from `key` to `end`: those that exist follow. "caughtUp" has no key, and ends the
@@ -74,6 +78,19 @@ export interface WatchEvent extends Stored {
    */
   kind: "put" | "delete" | "expire" | "reset" | "caughtUp";
   end: Uint8Array | undefined;
+  /** Whether this is the key's newest state and may omit earlier changes, as in the initial content. */
+  merged?: boolean;
+  /** The commit timestamp of the change. The writes of a transaction share it. */
+  changed?: bigint;
+  /** The state before the change. Absent if the key did not exist. */
+  old?: Stored;
+  /**
+   * Whether both states of a set or a map have only the elements or fields that the write has named. Those that only
+   * `old` has were removed.
+   */
+  partial?: boolean;
+  /** The place of the change in its log entry. With `key` and `changed`, it identifies the change. */
+  index?: number;
 }
 
 /** The result of a write. */
@@ -83,7 +100,7 @@ export interface Written {
   /** The new version. After a failed `compareAndSet`, the current one. */
   version: Version | undefined;
   receipt: Receipt;
-  /** The counter after a strict or sequential `add`. */
+  /** The new number after a strict or sequential `add`. */
   sum?: bigint;
   /** The index of a condition of a transaction that did not hold. */
   failedCondition?: number;
@@ -142,7 +159,7 @@ function receipt({ receipt: raw = create(types.ReceiptSchema) }: pb.Reply): Rece
   return result;
 }
 
-function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb.Row | pb.Event>): Stored {
+function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb.Row | pb.Event | pb.OldValue>): Stored {
   const typed = raw.typed?.value;
   return serializable({
     key: copy(key),
@@ -150,7 +167,7 @@ function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb
     value: exists && !typed ? copy(raw.value ?? "") : undefined,
     version: printable(raw.version),
     ttlMs: raw.expiry && Number(raw.expiry.remainingMs),
-    counter: typed?.case === "counter" ? BigInt(raw.typed?.exactCounter || typed.value) : 0n,
+    counter: typed?.case === "counter" ? BigInt(raw.typed?.exactCounter || typed.value) : integer(raw.value),
     elements: typed?.case === "set" ? typed.value.elements.map(copy) : [],
     fields: typed?.case === "map" ? typed.value.fields.map((of) => [copy(of.field), copy(of.value)]) : [],
     flag: typed?.case === "flag" && typed.value,
@@ -160,8 +177,24 @@ function stored(key: Uint8Array, exists: boolean, raw: Partial<pb.GetResult | pb
 }
 
 export function entry(key: Uint8Array, raw: pb.GetResult | pb.Row, reply: pb.Reply): Entry {
-  const changed = "changed" in raw ? raw.changed : 0n;
-  return Object.assign(stored(key, raw.version !== undefined, raw), { changed, receipt: receipt(reply) });
+  return entryWith(receipt(reply), key, raw);
+}
+
+function entryWith(receipt: Receipt, key: Uint8Array, raw: pb.GetResult | pb.Row): Entry {
+  const entry = stored(key, raw.version !== undefined, raw) as Entry;
+  entry.changed = "changed" in raw ? raw.changed : 0n;
+  entry.receipt = receipt;
+  return entry;
+}
+
+/** The rows of a page, which share their receipt. */
+export function pageEntries(reply: pb.Reply, isSnapshot: boolean): Entry[] {
+  const shared = receipt(reply);
+  return resultOf(reply, "scan").rows.map((row) => {
+    const entry = entryWith(shared, row.key, row);
+    entry.snapshot = isSnapshot;
+    return entry;
+  });
 }
 
 export function part(key: Uint8Array, reply: pb.Reply): Part {
@@ -174,8 +207,22 @@ export function part(key: Uint8Array, reply: pb.Reply): Part {
 export function events(frame: pb.WatchFrame): WatchEvent[] {
   return frame.events.flatMap((raw) => {
     const kind = KINDS[raw.kind];
-    return kind ? Object.assign(stored(raw.key, kind === "put", raw), { kind, end: raw.end && copy(raw.end) }) : [];
+    if (!kind) return [];
+    return Object.assign(stored(raw.key, kind === "put", raw), { kind, end: raw.end && copy(raw.end) }, details(raw));
   });
+}
+
+function details({ key, merged, changed, detail }: pb.Event): Partial<WatchEvent> | undefined {
+  if (!detail) return undefined;
+  const { old, partial, index } = detail;
+  return { merged, changed, ...(old && { old: stored(key, true, old) }), partial, index };
+}
+
+/** The number in a register as `add` writes it, or else 0. */
+function integer(value: Uint8Array | undefined): bigint {
+  const digits = value && value.length <= 20 ? String.fromCharCode(...value) : "";
+  const number = /^-?[1-9][0-9]*$/.test(digits) ? BigInt(digits) : 0n;
+  return BigInt.asIntN(64, number) === number ? number : 0n;
 }
 
 export function caughtUp(): WatchEvent {

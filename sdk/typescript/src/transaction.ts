@@ -24,7 +24,7 @@ import { encodeJson, json } from "./json.js";
 import { Moment, type Send } from "./moment.js";
 import type { Nodes } from "./nodes.js";
 import * as ops from "./ops.js";
-import type { Bounds, Expiring, Limits, Rows } from "./options.js";
+import type { Bounds, Expiring, KeepingExpiry, Limits, Rows } from "./options.js";
 import { type Entry, entry, resultOf, type Written, written } from "./results.js";
 import { marked, type Scan, type Seen, select } from "./scan.js";
 import type { Session } from "./session.js";
@@ -179,7 +179,7 @@ export class Transaction {
     return this.#discardable(this.#read(keyspace, [key], "counter").then(([found]) => found!.counter));
   }
 
-  /** Reads keys of any type in parallel. Only a register can be read after it was written. */
+  /** Reads keys of any type in parallel. After a write, only a put or a delete of a register can be read. */
   getMany(keyspace: Client, keys: readonly Data[]): Promise<Entry[]> {
     return this.#discardable(this.#read(keyspace, keys));
   }
@@ -193,12 +193,12 @@ export class Transaction {
   }
 
   /** Writes a register. It replaces an earlier put or delete of the key. */
-  put(keyspace: Client, key: Data, value: Data, options: Expiring = {}): void {
+  put(keyspace: Client, key: Data, value: Data, options: Expiring & KeepingExpiry = {}): void {
     this.write(keyspace, ops.put(key, value, options));
   }
 
   /** Like `put`, and encodes the value as JSON. */
-  putJson(keyspace: Client, key: Data, value: unknown, options: Expiring = {}): void {
+  putJson(keyspace: Client, key: Data, value: unknown, options: Expiring & KeepingExpiry = {}): void {
     this.put(keyspace, key, encodeJson(value), options);
   }
 
@@ -206,7 +206,10 @@ export class Transaction {
     this.write(keyspace, ops.delete(key));
   }
 
-  /** Adds to a counter. The transaction fails with OUT_OF_BOUNDS if the sum would leave the bounds. */
+  /**
+   * Adds to a counter or to a register. The transaction fails with OUT_OF_BOUNDS if the sum would leave the bounds.
+   * The function cannot read the key afterwards, and cannot have another write of it.
+   */
   add(keyspace: Client, key: Data, amount: bigint, options: Bounds & Expiring = {}): void {
     this.write(keyspace, ops.add(key, amount, options));
   }
@@ -222,6 +225,7 @@ export class Transaction {
     if (earlier && !(registerAfter(earlier) && registerAfter(write))) {
       throw invalid(`the transaction writes ${shown(write)} twice: use one add or one edit`);
     }
+    if (earlier) keepExpiryOf(earlier.write!, write.write!);
     this.#writes.set(target, write);
   }
 
@@ -523,15 +527,23 @@ function toWrite(sender: Sender, keyspace: Client, write: ops.Operation): pb.Com
 /** The state of a register after a put or a delete. Undefined for any other write. */
 function registerAfter({ write }: pb.CommitWrite): pb.GetResult | undefined {
   const { case: kind, value } = write!.operation;
-  if ((kind !== "put" && kind !== "delete") || value.context.length) return undefined;
-  return create(pb.GetResultSchema, kind === "put" ? { value: value.value, version: {} } : {});
+  if ((kind !== "put" && kind !== "putKeepingExpiry" && kind !== "delete") || value.context.length) return undefined;
+  return create(pb.GetResultSchema, kind === "delete" ? {} : { value: value.value, version: {} });
+}
+
+/** A put that keeps the expiry and replaces an earlier write must keep the expiry of that write. */
+function keepExpiryOf(earlier: pb.TransactWrite, later: pb.TransactWrite): void {
+  if (later.operation.case !== "putKeepingExpiry") return;
+  if (earlier.operation.case !== "putKeepingExpiry") later.operation = { case: "put", value: later.operation.value };
+  if (earlier.operation.case !== "delete") later.ttlMs = earlier.ttlMs;
 }
 
 /** The state that a read sees after the transaction's own write. */
 function buffered(write: pb.CommitWrite, type = "register"): pb.GetResult {
   const state = type === "register" && registerAfter(write);
-  if (!state) throw invalid(`the transaction reads ${shown(write)} after writing it, which only registers allow`);
-  return state;
+  if (state) return state;
+  const problem = `the transaction reads ${shown(write)} after writing it`;
+  throw invalid(`${problem}, which only a put or a delete of a register allows: read it first`);
 }
 
 function keyOf({ write }: pb.CommitWrite): Uint8Array {

@@ -28,15 +28,17 @@ const PAUSE_MS = 100;
 const BUSY_PERIODS_MAX = 10;
 const FOREIGN = "the nodes now belong to another cluster: connect again, and watch with the initial content";
 
-type Request = Pick<pb.WatchRequest, "keyspace" | "start" | "end" | "level" | "initial">;
+type Request = Pick<pb.WatchRequest, "keyspace" | "start" | "end" | "level" | "initial" | "everyChange" | "sinceMs">;
 
 /** The changes of some keys. It resumes after failures, at any node. Leaving a `for await` loop closes it. */
 export class Watch implements AsyncIterable<WatchEvent> {
   readonly #context: Context;
   readonly #request: Request;
   readonly #timeoutMs: number;
-  /** Without initial content or a position, a watch may miss writes until it has caught up. */
+  /** Without initial content, a position or `sinceMs`, a watch may miss writes until it has caught up. */
   readonly #beginsNow: boolean;
+  /** No read depends on the events of a hint, so it joins no tokens. */
+  readonly #isHint: boolean;
   readonly #closing = new AbortController();
   readonly #forgetSignals: (() => void)[];
   readonly #startTimer: NodeJS.Timeout;
@@ -56,22 +58,23 @@ export class Watch implements AsyncIterable<WatchEvent> {
   readonly #earlierBlockages: number;
 
   /** @internal */
-  constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions) {
+  constructor(context: Context, request: Request, timeoutMs: number, { position, signal }: WatchOptions, isHint = false) {
+    this.#isHint = isHint;
     this.#context = context.inBackground();
-    // A position without marks is from before the end of the first initial content.
-    this.#request = { ...request, initial: request.initial || Boolean(position) };
+    // A position without marks is from a watch that had not passed its first frame, so it begins again.
+    this.#request = { ...request, initial: request.initial || (Boolean(position) && !request.sinceMs) };
     this.#timeoutMs = timeoutMs;
     this.#followsSession = !position;
     this.#earlierBlockages = context.session.blockages;
     this.#owesCaughtUp = request.initial;
     this.#received = position ? decodePosition(position) : { token: context.session.token, marks: EMPTY };
     this.#returned = this.#received;
-    this.#beginsNow = !this.#request.initial;
+    this.#beginsNow = !this.#request.initial && !request.sinceMs;
     this.#startTimer = real.setTimeout(() => this.#end(this.#failure.toError()), Math.min(timeoutMs, 2 ** 31 - 1));
     this.#forgetSignals = [onAbort(context.nodes.closed, () => this.close())];
     if (signal) this.#forgetSignals.push(onAbort(signal, () => this.#end(cancelled(signal))));
     if (signal?.aborted) this.#end(cancelled(signal));
-    this.#run(context, !position).catch((error: Error) => this.#end(error));
+    this.#run(context, !position && !isHint).catch((error: Error) => this.#end(error));
   }
 
   /** Resumes after the events that were returned, or shortly before. Store it once they are handled. */
@@ -204,7 +207,8 @@ export class Watch implements AsyncIterable<WatchEvent> {
   /** Reads a frame only after the events of the last one were returned. */
   async #read(shared: Pooled, roundTripMs: number, ended: AbortSignal): Promise<Failure> {
     const { token, marks: position } = this.#received;
-    const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position, reportProgress: true });
+    const sinceMs = position.length ? 0n : this.#request.sinceMs;
+    const request = serialize(pb.WatchRequestSchema, { ...this.#request, token, position, sinceMs, reportProgress: true });
     const frames = shared.connection.watch(request, ended);
     const parts = new Parts((bytes) => fromBinary(pb.WatchFrameSchema, bytes));
     let silenceMs = Math.max(SILENCE_MS, OPENING_ROUND_TRIPS * roundTripMs);
@@ -216,7 +220,10 @@ export class Watch implements AsyncIterable<WatchEvent> {
         shared.lastPart = now();
         continue;
       }
-      const failure = await this.#cover(frame);
+      if (this.#request.everyChange && frame.events.some(({ detail }) => !detail)) {
+        throw new LatitudeError("NOT_ENABLED", `${shared.connection.address} is too old to report every change: upgrade it`);
+      }
+      const failure = this.#isHint ? undefined : await this.#cover(frame);
       if (failure) return failure;
       this.#accept(frame);
       this.#followsSession &&= !frame.events.length;

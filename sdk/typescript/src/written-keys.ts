@@ -19,10 +19,15 @@ export class WrittenKeys {
   #lengthMax = Infinity;
   #bytes = 0;
 
-  add(addresses: readonly string[]): void {
+  add(addresses: readonly string[], arePrefixes = false): void {
     for (const target of addresses) {
+      if (arePrefixes) this.#shorten(Math.min(this.#lengthMax, target.length));
       this.#insert(target);
-      while (this.#bytes > RECORD_BYTES_MAX) this.#shorten();
+      while (this.#bytes > RECORD_BYTES_MAX) {
+        // Cutting a quarter off the longest entries merges neighbours.
+        const longest = [...this.#prefixes].reduce((most, prefix) => Math.max(most, prefix.length), 0);
+        this.#shorten(Math.floor((longest * 3) / 4));
+      }
     }
   }
 
@@ -45,11 +50,9 @@ export class WrittenKeys {
     this.#bytes += prefix.length + ENTRY_BYTES;
   }
 
-  /** Cuts a quarter off the longest entries, which merges neighbours. */
-  #shorten(): void {
-    const longer = [...this.#prefixes];
-    const longest = longer.reduce((most, prefix) => Math.max(most, prefix.length), 0);
-    [this.#prefixes, this.#lengthMax, this.#bytes] = [new Set(), Math.floor((longest * 3) / 4), 0];
+  #shorten(lengthMax: number): void {
+    const longer = this.#prefixes;
+    [this.#prefixes, this.#lengthMax, this.#bytes] = [new Set(), lengthMax, 0];
     for (const prefix of longer) this.#insert(prefix);
   }
 }
@@ -64,6 +67,8 @@ export function addressesOf({ keyspace: given, operation }: pb.Command): string[
       return operation.value.writes.flatMap((item) => addressIn(item.keyspace || keyspace, item.write?.operation.value));
     case "transact":
       return operation.value.writes.flatMap((item) => addressIn(keyspace, item.operation.value));
+    case "deletePrefix":
+      return [address(keyspace, operation.value.prefix)];
     default:
       return addressIn(keyspace, operation.value);
   }

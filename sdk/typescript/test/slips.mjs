@@ -24,6 +24,83 @@ const append = (handle, key) => db.transaction(async (tx) => tx.put(handle, key,
 afterEach(async () => assert(!(await db.get("never")).exists));
 after(() => db.close());
 
+const HOUR = 3_600_000;
+
+/** The value of a key, and the hours until its expiry. 0: it has none. */
+async function state(key) {
+  const { value, ttlMs } = await db.get(key);
+  return [text(value), ttlMs ? Math.ceil(ttlMs / HOUR - 0.1) : 0];
+}
+
+test("a write can keep the expiry", async () => {
+  // The level and the TTL of the handle must not apply.
+  const weak = db.keyspace("default", { level: "causal", accept: ["eventual"], ttlMs: 9 * HOUR });
+  const keep = { keepExpiry: true };
+  const puts = (key) => [ops.put(key, "1", keep)];
+  const writes = [
+    (key) => weak.put(key, "1", keep),
+    (key) => weak.putJson(key, 1, keep),
+    async (key) => weak.compareAndSet(key, (await db.get(key)).version, "1", keep),
+    (key) => weak.update(key, () => "1", keep),
+    (key) => weak.batch(puts(key)),
+    (key) => weak.transact([], puts(key)),
+    (key) => db.commit([{ keyspace: weak, writes: puts(key) }]),
+    (key) => db.transaction((tx) => tx.putJson(weak, key, 1, keep)),
+  ];
+  for (const [number, write] of writes.entries()) {
+    await db.batch([ops.put(`${number}/expiring`, "", { ttlMs: 2 * HOUR }), ops.put(`${number}/lasting`, "")]);
+    for (const [name, hours] of Object.entries({ expiring: 2, lasting: 0, new: 9 })) {
+      await write(`${number}/${name}`);
+      assert.deepEqual(await state(`${number}/${name}`), ["1", hours], `${number}/${name}`);
+    }
+  }
+  await db.update("0/new", () => null, keep);
+  assert.deepEqual(await state("0/new"), [undefined, 0]);
+
+  await assert.rejects(db.put("never", "v", { ...keep, level: "causal" }), { reason: "LEVEL_NOT_FOR_CONDITION" });
+  for (const mistake of [
+    () => db.putIfAbsent("never", "v", keep),
+    () => db.add("never", 1n, keep),
+    () => db.batch(puts("never"), keep),
+    () => db.transact([], puts("never"), keep),
+    () => db.transaction((tx) => tx.put(db, "never", "v"), keep),
+    () => db.keyspace("default", keep),
+  ]) {
+    await assert.rejects(async () => mistake(), /no option `keepExpiry`/);
+  }
+  assert.throws(() => ops.put("never", "v", { KEEPTTL: true }), /use `keepExpiry`/);
+});
+
+test("a transaction keeps the expiry of its earlier write", async () => {
+  for (const [key, earlier, hours] of [
+    ["expiring", ops.put("expiring", "", { ttlMs: 3 * HOUR }), 3],
+    ["lasting", ops.put("lasting", ""), 0],
+    ["deleted", ops.delete("deleted"), 9],
+    ["kept", ops.put("kept", "", { keepExpiry: true, ttlMs: 3 * HOUR }), 2],
+    ["new", ops.put("new", "", { keepExpiry: true, ttlMs: 3 * HOUR }), 3],
+  ]) {
+    if (key !== "new") await db.put(key, "", { ttlMs: 2 * HOUR });
+    await db.transaction(async (tx) => {
+      tx.write(db, earlier);
+      tx.put(db, key, "last", { keepExpiry: true, ttlMs: 9 * HOUR });
+      assert.deepEqual([text(await tx.get(db, key)), text((await tx.scan(db, key))[0].value)], ["last", "last"]);
+    });
+    assert.deepEqual(await state(key), ["last", hours], key);
+  }
+});
+
+test("an add changes the integer in a register", async () => {
+  await db.put("coins", "5", { ttlMs: 2 * HOUR });
+  assert.equal((await db.keyspace("default", { level: "causal" }).add("coins", -7n)).sum, -2n);
+  assert.deepEqual(await state("coins"), ["-2", 2]);
+  await assert.rejects(db.add("coins", 1n, { level: "causal" }), { reason: "LEVEL_NOT_FOR_CONDITION" });
+  const numbers = [-(2n ** 63n), 2n ** 63n - 1n, 42n];
+  for (const value of [...numbers, `${2n ** 63n}`, "07", "+7", "7 ", "-", ""]) {
+    await db.put("text", `${value}`);
+    assert.equal((await db.get("text")).counter, numbers.includes(value) ? value : 0n);
+  }
+});
+
 test("only handles of the same cluster work, and a stopped fixture is gone", async () => {
   const other = await testing.node();
   const [foreign, same] = [await open(other), await open(node)];

@@ -80,6 +80,8 @@ func option(name string, value any) latitude.Option {
 		return latitude.MaxStaleness(seconds(value))
 	case "ack_replicas":
 		return latitude.AckReplicas(uint32(integer(value)))
+	case "every_change":
+		return latitude.EveryChange()
 	case "full_receipt":
 		return latitude.FullReceipt()
 	case "traceparent":

@@ -1,5 +1,6 @@
 """The connections and the helpers that both backends use."""
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import cast
@@ -9,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .. import _url
 from .._blocking import Client, connect
+from .._nodes import Nodes
 from ..errors import LatitudeError, UnknownOutcomeError
 from ..ops import Operation
 from ..results import Entry, Level, Written
@@ -18,6 +20,8 @@ _TIMEOUT_SECONDS = 2.0
 # The least timeout for creating a keyspace, which waits for elections.
 _CREATE_SECONDS = 10.0
 _TTL_SECONDS_MAX = 3650 * 86400
+# A keyspace with such a name exists while its restore is unfinished.
+_RESTORE = re.compile(r"restore\.[0-9a-f]{16}")
 
 
 @dataclass(slots=True)
@@ -25,9 +29,16 @@ class Keyspace:
     """The handle that all threads and tasks of a process share. Django makes a backend for each of them."""
 
     db: Client
+    level: Level
 
 
 _keyspaces: dict[tuple[str, str], Keyspace] = {}
+# The id of the first cluster that this process has found at each list of addresses.
+_first_clusters: dict[frozenset[str], bytes] = {}
+
+
+def nodes(db: Client) -> Nodes:
+    return db._inner._context.nodes
 
 
 def timeout() -> float:
@@ -37,30 +48,61 @@ def timeout() -> float:
 def keyspace(url: str, default_name: str, level: Level | None = None) -> Keyspace:
     """Connects at the first call that needs the keyspace, so that a site starts while the database is down.
 
-    `level` overrides that of the URL. Without either, calls are causal.
+    It connects again if all addresses lead to another cluster. `level` overrides that of the URL. Without either, calls
+    are causal.
     """
-    if known := _keyspaces.get((url, default_name)):
-        return known
+    old = _keyspaces.get((url, default_name))
+    if old and not nodes(old.db).is_replaced:
+        return old
     # No lock: during an outage, each thread would wait for the timeouts of all earlier ones.
-    opened = Keyspace(_open(url, default_name, level))
+    opened = _open(url, default_name, level)
     known = _keyspaces.setdefault((url, default_name), opened)
-    if known is not opened:
+    if known is old:
+        known = _keyspaces[url, default_name] = opened
+        old.db.close()
+    elif known is not opened:
         opened.db.close()
     return known
 
 
-def _open(url: str, default_name: str, level: Level | None) -> Client:
+def _open(url: str, default_name: str, level: Level | None) -> Keyspace:
     parsed = _url.parse(url, None)
     name = parsed.keyspace or default_name
     if name == "default":
         raise ImproperlyConfigured(f"Django needs its own keyspace: remove /default from the URL to use {default_name}")
     client = connect(url, timeout=timeout())
     try:
-        client.ensure_keyspace(name, default_level="causal", timeout=max(timeout(), _CREATE_SECONDS))
+        cluster = nodes(client).cluster_id
+        is_first_cluster = cluster == _first_clusters.setdefault(frozenset(parsed.seeds), cluster)
+        _check_restored(client, name, is_first_cluster=is_first_cluster)
+        if is_first_cluster:
+            client.ensure_keyspace(name, default_level="causal", timeout=max(timeout(), _CREATE_SECONDS))
     except BaseException:
         client.close()
         raise
-    return client.keyspace(name, level=level or cast(Level, parsed.level or "causal"))
+    level = level or cast(Level, parsed.level or "causal")
+    return Keyspace(client.keyspace(name, level=level), level)
+
+
+def _check_restored(client: Client, name: str, *, is_first_cluster: bool) -> None:
+    """Keeps the site out of a restore. Its writes would block the restore, and its misses would log users out."""
+    names = [keyspace.name for keyspace in client.list_keyspaces(timeout=max(timeout(), _CREATE_SECONDS))]
+    for restore in filter(_RESTORE.fullmatch, names):
+        # The restore of another keyspace must not stop the new processes of a running site.
+        if not is_first_cluster or name not in names or _is_filling(client, restore, name):
+            message = f"the cluster's restore is unfinished: finish it, or drop the keyspace {restore!r}"
+            raise LatitudeError("KEYSPACE_UNKNOWN", message)
+    if not is_first_cluster and name not in names:
+        problem = f"which lacks the keyspace {name!r}: restore or create it"
+        raise LatitudeError("KEYSPACE_UNKNOWN", f"the URL now leads to another cluster, {problem}")
+
+
+def _is_filling(client: Client, restore: str, name: str) -> bool:
+    """A restore has a key for each keyspace that it fills. The site may lack the right or the quorum to read it."""
+    try:
+        return client.session().keyspace(restore).get(name, level="strict").exists
+    except LatitudeError:
+        return False
 
 
 def ttl(seconds: float | None) -> float | None:

@@ -1,28 +1,43 @@
-"""Django's cache. Values are pickled, so a client that can write the keyspace can run code in the site."""
+"""Django's cache.
+
+An entry has the key `v2/KEY_PREFIX/KEY`. Its value is an integer as decimal text, or a signature and a pickle. Any
+other value is a miss, so a client that can write the keyspace cannot run code in the site.
+"""
 
 import hashlib
+import hmac
+import itertools
 import pickle
-import time
+import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, cast
+from urllib.parse import quote
 
+from django.conf import settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.utils.crypto import salted_hmac
 
 from .. import ops
 from .._blocking import Client
-from .._retries import backoff
 from .._wait import now
+from .._warn import warn
 from ..errors import LatitudeError, UnknownOutcomeError
-from ..results import Entry
+from ..results import Entry, Written
 from . import _shared
 from ._shared import raise_worst, run_all
 
 __all__ = ["LatitudeCache"]
 
 
-# `delete_prefix` rejects an empty prefix.
-_PREFIX = b"cache/"
+_PREFIX = b"v2/"
+# That of release 0.6.0, whose pickles have no signature.
+_OLD_PREFIX = b"cache/"
 _KEY_BYTES_MAX = 4096
+_KEY_PREFIX_BYTES_MAX = 256
+_INTEGER = re.compile(rb"-?[0-9]{1,19}")
+_SIGNATURE_BYTES = 32
+# The most keys of one `get_many`.
+_KEYS_MAX = 128
 _MISSING = object()
 
 
@@ -32,21 +47,27 @@ class LatitudeCache(BaseCache):
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         self._url = location
+        for option in params.get("OPTIONS", ()):
+            warn(
+                f"`{option}` in OPTIONS has no effect on LatitudeCache: it evicts nothing, and takes a URL as LOCATION"
+            )
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._name(key, version)
-        value = self._call(lambda db: db.get(name)).value
-        return default if value is None else pickle.loads(value)
+        value = _loads(name, self._call(lambda db: db.get(name)).value)
+        return default if value is _MISSING else value
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         keys_by_name = {self._name(key, version): key for key in keys}
-        found = self._call(lambda db: run_all(db, map(ops.get, keys_by_name)))
-        entries = (entry for entry in found if isinstance(entry, Entry))
-        return {keys_by_name[entry.key]: pickle.loads(entry.value) for entry in entries if entry.value is not None}
+        # At other levels, `get_many` reads one moment. A cache needs none, and that can fail where single gets work.
+        read = _get_many if self._is_local() else _get_each
+        entries = self._call(lambda db: read(db, keys_by_name))
+        values = ((keys_by_name[entry.key], _loads(entry.key, entry.value)) for entry in entries)
+        return {key: value for key, value in values if value is not _MISSING}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         name = self._name(key, version)
-        return self._call(lambda db: db.get(name)).exists
+        return _is_hit(self._call(lambda db: db.get(name)))
 
     def set(self, key: Any, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         raise_worst(self._put_all({key: value}, timeout, version).values())
@@ -60,50 +81,89 @@ class LatitudeCache(BaseCache):
     def get_or_set(
         self, key: Any, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
-        """Django's own method calls `add`, which fails in a region that is cut off."""
-        value = self.get(key, _MISSING, version)
-        if value is _MISSING:
-            value = default() if callable(default) else default
-            self.set(key, value, timeout, version)
-        return value
+        """Django's own method calls `add`, which fails in a region that is cut off.
+
+        A local write has the birth of its id as its version. So with an id from the time of the miss, the default loses
+        to every write since then, also to a delete, and to a write that has not reached this region yet.
+        """
+        if not self._is_local():
+            return super().get_or_set(key, default, timeout, version)
+        if (value := self.get(key, _MISSING, version)) is not _MISSING:
+            return value
+        nodes = _shared.nodes(_shared.keyspace(self._url, "cache").db)
+        with nodes.lock:
+            missed_at, early_id = now(), nodes.ids.reserve()
+        if callable(default):
+            default = default()
+        if (value := self.get(key, _MISSING, version)) is not _MISSING:
+            return value
+        name, ttl = self._name(key, version), self._ttl(timeout)
+        if ttl is not None and ttl <= 0:
+            return default
+        # The TTL counts from the birth.
+        put = ops.put(name, _dumps(name, default), ttl=None if ttl is None else _shared.ttl(ttl + now() - missed_at))
+        put.id.CopyFrom(early_id)
+        try:
+            self._call(lambda db: run_all(db, [put]))
+        except LatitudeError as error:
+            if error.reason != "ID_EXPIRED":
+                raise
+        return default
 
     def add(self, key: Any, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """It is strict, because programs use it as a lock."""
-        name, data, ttl = self._name(key, version), _dumps(value), self._ttl(timeout)
+        name, ttl = self._name(key, version), self._ttl(timeout)
+        data = _dumps(name, value)
         if ttl is not None and ttl <= 0:
-            return not self._call(lambda db: db.get(name, level="strict"))
-        return self._call(lambda db: db.put_if_absent(name, data, ttl=ttl)).applied
+            return not _is_hit(self._call(lambda db: db.get(name, level="strict")))
+
+        def add(db: Client) -> bool:
+            if db.put_if_absent(name, data, ttl=ttl):
+                return True
+            # This read may be local and stale, because the compare-and-set checks it.
+            old = db.get(name)
+            return old.exists and not _is_hit(old) and db.compare_and_set(name, old.version, data, ttl=ttl).applied
+
+        return self._call(add)
 
     def touch(self, key: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         ttl = self._ttl(timeout)
         if ttl is not None and ttl <= 0:
             return self.delete(key, version)
         name = self._name(key, version)
-        return self._call(lambda db: db.persist(name) if ttl is None else db.touch(name, ttl))
+        # The node would also extend an entry with a bad signature.
+        return self._call(
+            lambda db: _is_hit(db.get(name)) and (db.persist(name) if ttl is None else db.touch(name, ttl))
+        )
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        name = self._name(key, version)
+        """The node adds integers of 64 bits, so their callers never conflict. Other numbers are pickles."""
+        name, missing = self._name(key, version), f"Key '{key}' not found"
 
-        def attempt(db: Client) -> int | None:
-            began, old = now(), db.get(name, level="strict")
-            if old.value is None:
-                raise ValueError(f"Key '{key}' not found")
-            new: int = pickle.loads(old.value) + delta
-            # A write restarts the TTL. Without the subtraction, steady traffic could keep the key alive forever.
-            ttl = None if old.ttl is None else max(old.ttl - (now() - began), 0.001)
-            return new if db.compare_and_set(name, old.version, _dumps(new), ttl=_shared.ttl(ttl)) else None
+        def add_here(old: bytes | None) -> bytes:
+            if (value := _loads(name, old)) is _MISSING:
+                raise ValueError(missing)
+            return _dumps(name, value + delta)
 
-        deadline, failures = now() + _shared.timeout(), 0
-        while (result := self._call(attempt)) is None:
-            if now() >= deadline:
-                raise LatitudeError("DEADLINE_EXCEEDED", "other writes changed the key during every attempt")
-            failures += 1
-            time.sleep(backoff(failures, 0, first=0.002, most=0.1))
-        return result
+        def add(db: Client) -> Any:
+            if _is_plain_integer(delta):
+                operation = ops.add(name, delta)
+                operation.counter_add.must_exist = True
+                [result] = db.batch([operation])
+                if isinstance(result, Written):
+                    if not result.applied:
+                        raise ValueError(missing)
+                    return result.sum
+                assert isinstance(result, LatitudeError)
+                if result.reason not in ("TYPE_MISMATCH", "OVERFLOW") or isinstance(result, UnknownOutcomeError):
+                    raise result
+            return _loads(name, db.update(name, add_here, keep_expiry=True))
+
+        return cast(int, self._call(add))
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         name = self._name(key, version)
-        existed = self._call(lambda db: db.get(name)).exists
+        existed = _is_hit(self._call(lambda db: db.get(name)))
         # Also after a miss, because another region may have the key.
         self._call(lambda db: db.delete(name))
         return existed
@@ -113,13 +173,21 @@ class LatitudeCache(BaseCache):
         self._call(lambda db: run_all(db, deletes))
 
     def clear(self) -> None:
-        """Deletes the entries of all caches in the keyspace. It can miss the latest writes of other processes."""
-        self._call(lambda db: db.delete_prefix(_PREFIX))
+        """Deletes the entries with this cache's `KEY_PREFIX`. It can miss the latest writes of other processes."""
+        self._call(lambda db: db.delete_prefix(self._prefix()))
+        self._call(lambda db: db.delete_prefix(_OLD_PREFIX))
+
+    def _prefix(self) -> bytes:
+        """`clear` cannot rely on the key: a `KEY_FUNCTION` or a hash can hide its `KEY_PREFIX`."""
+        quoted = quote(str(self.key_prefix), safe="", errors="surrogatepass").encode()
+        return _PREFIX + _shorten(quoted, _KEY_PREFIX_BYTES_MAX) + b"/"
 
     def _name(self, key: Any, version: int | None) -> bytes:
-        name = _PREFIX + self.make_and_validate_key(key, version).encode(errors="surrogatepass")
-        # UTF-8 has no byte 0xFF, so a hash never equals another key.
-        return name if len(name) <= _KEY_BYTES_MAX else _PREFIX + b"\xff" + hashlib.sha256(name).digest()
+        prefix, rest = self._prefix(), self.make_and_validate_key(key, version).encode(errors="surrogatepass")
+        return prefix + _shorten(rest, _KEY_BYTES_MAX - len(prefix))
+
+    def _is_local(self) -> bool:
+        return _shared.keyspace(self._url, "cache").level in ("causal", "eventual")
 
     def _ttl(self, timeout: float | None) -> float | None:
         return _shared.ttl(self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout)
@@ -130,7 +198,8 @@ class LatitudeCache(BaseCache):
         if ttl is not None and ttl <= 0:
             self.delete_many(data, version)
             return {}
-        puts = [ops.put(self._name(key, version), _dumps(value), ttl=ttl) for key, value in data.items()]
+        entries = ((self._name(key, version), value) for key, value in data.items())
+        puts = [ops.put(name, _dumps(name, value), ttl=ttl) for name, value in entries]
 
         def put(db: Client) -> dict[Any, LatitudeError]:
             results = zip(data, db.batch(puts), strict=True)
@@ -161,5 +230,59 @@ class LatitudeCache(BaseCache):
         return requests(keyspace.db)
 
 
-def _dumps(value: Any) -> bytes:
-    return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+def _get_each(db: Client, names: Iterable[bytes]) -> list[Entry]:
+    return [entry for entry in run_all(db, map(ops.get, names)) if isinstance(entry, Entry)]
+
+
+def _get_many(db: Client, names: Iterable[bytes]) -> list[Entry]:
+    entries: list[Entry] = []
+    for some in itertools.batched(names, _KEYS_MAX, strict=False):
+        try:
+            entries += db.get_many(some)
+        except LatitudeError as error:
+            if error.reason != "BATCH_TOO_LARGE":
+                raise
+            # The values do not fit one reply.
+            entries += _get_each(db, some)
+    return entries
+
+
+def _shorten(text: bytes, limit: int) -> bytes:
+    # UTF-8 has no byte 0xFF, so a hash never equals another text.
+    return text if len(text) <= limit else b"\xff" + hashlib.sha256(text).digest()
+
+
+def _is_plain_integer(value: Any) -> bool:
+    return type(value) is int and -(2**63) <= value < 2**63
+
+
+def _dumps(name: bytes, value: Any) -> bytes:
+    if _is_plain_integer(value):
+        return b"%d" % value
+    pickled = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+    return _signature(name, pickled, settings.SECRET_KEY) + pickled
+
+
+def _loads(name: bytes, data: bytes | None) -> Any:
+    """Returns `_MISSING` for a miss."""
+    if data is None or not _is_trusted(name, data):
+        return _MISSING
+    return int(data) if _INTEGER.fullmatch(data) else pickle.loads(data[_SIGNATURE_BYTES:])
+
+
+def _is_hit(entry: Entry) -> bool:
+    return (data := entry.value) is not None and _is_trusted(entry.key, data)
+
+
+def _is_trusted(name: bytes, data: bytes) -> bool:
+    if _INTEGER.fullmatch(data):
+        return True
+    signature, pickled = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
+    secrets = settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS
+    return any(hmac.compare_digest(signature, _signature(name, pickled, secret)) for secret in secrets)
+
+
+def _signature(name: bytes, pickled: bytes, secret: str | bytes) -> bytes:
+    """It covers the key, so that nobody can copy one user's entry to the key of another."""
+    signed = b"%d:%b%b" % (len(name), name, pickled)
+    return salted_hmac("latitude.django.cache", signed, secret, algorithm="sha256").digest()

@@ -4,21 +4,20 @@ A login has two keys, and exists only if both do. `ID/alive` is put once, and af
 touch never undoes a delete, so a save in one region cannot undo a logout in another. `ID/data` has the content.
 
 Every call is causal. A second cookie carries the user's Latitude session, so that each region shows the user's writes.
+If a region lacks them, the login is an error there. Only a logout or a new login continues in a new Latitude session.
 """
 
-import contextlib
-import inspect
 import re
 from collections.abc import Callable
 from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.contrib import auth
 from django.contrib.sessions import middleware
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
 from django.core import signing
 from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.exception import response_for_exception
 from django.http import HttpRequest, HttpResponse
 from django.utils.cache import patch_vary_headers
 from django.utils.crypto import get_random_string
@@ -49,8 +48,8 @@ class SessionStore(SessionBase):
         if _DJANGO_MIDDLEWARE in settings.MIDDLEWARE:
             warn(f"users who change their region can be logged out: {_REPLACE_MIDDLEWARE}")
         self._token = ""
-        # The error that has ended the user's Latitude session, until the login is found, replaced or deleted.
-        self._blocked: LatitudeError | None = None
+        # "login" or "logout", if the request's view is one of these.
+        self._view: str | None = None
         # The error of the load, until the login is replaced or deleted.
         self._failure: LatitudeError | None = None
         # The id that the load did not find. It may exist in another region, so a logout must still delete it.
@@ -62,18 +61,15 @@ class SessionStore(SessionBase):
         return self._validate_session_key(session_key) and self._read(str(session_key)) is not None
 
     def load(self) -> dict[str, Any]:
+        """Django's `logout` and `login` read the old login before they discard it, and must work beyond a partition.
+
+        So in their views, a load that fails is empty. The middleware raises its error unless the view discards it.
+        """
         try:
             return self._load()
-        except LatitudeError:
-            if self._is_being_discarded():
-                return {}
-            raise
-
-    async def aload(self) -> dict[str, Any]:
-        try:
-            return await sync_to_async(self._load)()
-        except LatitudeError:
-            if self._is_being_discarded():
+        except LatitudeError as error:
+            self._failure = error
+            if self._view == "logout" or (self._view == "login" and error.blocks_session):
                 return {}
             raise
 
@@ -88,6 +84,8 @@ class SessionStore(SessionBase):
                 raise CreateError
             return self._insert(self.session_key)
         content = self._content()
+        if self._failure is not None:
+            raise self._failure
         if self.session_key is None:
             return self.create()
         self._update(self.session_key, content)
@@ -96,7 +94,7 @@ class SessionStore(SessionBase):
         keys = [self.session_key, self._missed_key] if session_key is None else [session_key]
         deletes = [ops.delete(name) for key in keys if key and self._validate_session_key(key) for name in _names(key)]
         if deletes:
-            self._call(lambda db: run_all(db, deletes))
+            self._call(lambda db: run_all(db, deletes), may_drop_token=session_key in (None, self.session_key))
 
     def flush(self) -> None:
         """Ends the login in the user's browser even if the delete raises."""
@@ -105,7 +103,7 @@ class SessionStore(SessionBase):
             self.delete()
             self._missed_key = None
         finally:
-            self._session_key = self._blocked = self._failure = None
+            self._session_key = self._failure = None
 
     async def aflush(self) -> None:
         await sync_to_async(self.flush)()
@@ -134,39 +132,18 @@ class SessionStore(SessionBase):
         if self._failure is not None:
             raise self._failure
         key = self.session_key
-        try:
-            stored = self._read(key) if key else None
-        except LatitudeError as error:
-            self._failure = error
-            raise
+        stored = self._read(key) if key else None
         if stored is None:
             self._missed_key, self._session_key = key or self._missed_key, None
             return {}
         content = self.decode(stored.decode(errors="replace"))
-        self._blocked, self._stored = None, self.serializer().dumps(content)
+        self._stored = self.serializer().dumps(content)
         return content
-
-    def _is_being_discarded(self) -> bool:
-        """Whether the load that has failed belongs to Django's `logout` or `login`.
-
-        Both read the old login before they delete it, and offer no hook. They must succeed beyond a partition, while
-        any other caller must not take the user for a visitor. Only the call stack tells them apart.
-        """
-        callers: list[Callable[..., Any]] = [auth.logout, auth.alogout]
-        if self._blocked is not None:
-            callers += auth.login, auth.alogin
-        codes, frame = {inspect.unwrap(caller).__code__ for caller in callers}, inspect.currentframe()
-        while frame is not None and frame.f_code not in codes:
-            frame = frame.f_back
-        return frame is not None
 
     def _read(self, key: str) -> bytes | None:
         alive, data = self._call(lambda db: run_all(db, map(ops.get, _names(key))), in_copy=True)
         assert isinstance(data, Entry)
-        if alive and data:
-            return data.value
-        self._raise_if_blocked()
-        return None
+        return data.value if alive else None
 
     def _insert(self, key: str) -> None:
         """The only put of `ID/alive`. No other request knows the id yet, so none can have deleted it."""
@@ -174,9 +151,9 @@ class SessionStore(SessionBase):
         ttl = _shared.ttl(self.get_expiry_age())
         if ttl is None or ttl > 0:
             puts = ops.put(alive, b"", ttl=ttl), ops.put(data, self.encode(content), ttl=ttl)
-            self._call(lambda db: run_all(db, puts))
+            self._call(lambda db: run_all(db, puts), may_drop_token=True)
         self._session_key, self._stored = key, self.serializer().dumps(content)
-        self._blocked = self._failure = None
+        self._failure = None
 
     def _update(self, key: str, content: dict[str, Any]) -> None:
         ttl = _shared.ttl(self.get_expiry_age())
@@ -196,34 +173,32 @@ class SessionStore(SessionBase):
             # `SESSION_SAVE_EVERY_REQUEST` only extends the login. A put could overwrite another request's change.
             exists = self._call(lambda db: all(run_all(db, [touch(alive), touch(data)])), in_copy=True)
         if not exists:
-            self._raise_if_blocked()
             raise UpdateError
-        self._blocked, self._stored = None, stored
+        self._stored = stored
 
-    def _raise_if_blocked(self) -> None:
-        """Without the user's Latitude session, a miss proves nothing: the login may be beyond a partition."""
-        if self._blocked is not None:
-            message = f"the login may exist in a region that is unreachable: {self._blocked.message}"
-            raise LatitudeError(self._blocked.reason, message)
+    def _call[T](self, requests: Callable[[Client], T], *, in_copy: bool = False, may_drop_token: bool = False) -> T:
+        """Sends requests in the user's Latitude session. They are safe to repeat.
 
-    def _call[T](self, requests: Callable[[Client], T], *, in_copy: bool = False) -> T:
-        """Sends requests in the user's Latitude session, or in a new one if that is blocked. They are safe to repeat.
+        If it is blocked, they fail, because this region's data may be older than the user's last save. Requests that
+        begin or end a login need no such data, so they `may_drop_token`.
 
         A read or an extension runs `in_copy`, so that the user does not come to depend on other users' writes.
         """
         if not (url := getattr(settings, "LATITUDE_SESSION_URL", None)):
             raise ImproperlyConfigured("set LATITUDE_SESSION_URL to a URL such as latitude://127.0.0.1:7400")
         logins = _shared.keyspace(url, "logins", level="causal").db
+        if may_drop_token and self._failure is not None and self._failure.blocks_session:
+            # The load has waited for it already.
+            self._token = ""
         try:
             session = logins.session(self._token)
             result = requests(session)
         except LatitudeError as error:
-            if not (error.blocks_session and self._token):
+            if not (self._token and (error.reason in _REJECTED or (may_drop_token and error.blocks_session))):
                 raise
-            if error.reason not in _REJECTED:
-                self._blocked = error
-            self._token, session = "", logins.session()
+            session = logins.session()
             result = requests(session)
+            self._token = ""
         if not in_copy:
             self._token = session.token
         return result
@@ -242,22 +217,28 @@ class SessionMiddleware(middleware.SessionMiddleware):
         if isinstance(request.session, SessionStore):
             request.session._token = _token_of(request)
 
+    def process_view(self, request: HttpRequest, *_: Any) -> None:
+        if isinstance(request.session, SessionStore):
+            request.session._view = _view_of(request)
+
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
         store = getattr(request, "session", None)
         if not isinstance(store, SessionStore):
             return super().process_response(request, response)
-        if store._failure is not None and _is_logout(request):
-            # The view has failed before its logout, as the admin's does when it checks the user's rights.
-            with contextlib.suppress(LatitudeError):
+        if store._failure is not None and request.method == "POST" and _view_of(request) == "logout":
+            # The view has ended before its logout. The admin's does that if it finds no user.
+            try:
                 store.flush()
+            except LatitudeError as error:
+                # If this method raised, the browser would keep its cookie.
+                response = response_for_exception(request, error)
         if store._failure is not None:
             # `{% if not user.is_authenticated %}` swallows the error, and would show the page of a visitor.
             if response.status_code < 500:
                 raise store._failure
             return response
         response = super().process_response(request, response)
-        # While the login is in doubt, the old token stays. With a new one, the next miss would log the user out.
-        if store._blocked is None and response.status_code < 500:
+        if response.status_code < 500:
             _send_token(store._token, request, response)
         return response
 
@@ -266,9 +247,13 @@ def _names(key: str) -> tuple[str, str]:
     return f"{key}/alive", f"{key}/data"
 
 
-def _is_logout(request: HttpRequest) -> bool:
-    name = request.resolver_match.url_name if request.resolver_match else None
-    return request.method == "POST" and (name or "").endswith("logout")
+def _view_of(request: HttpRequest) -> str | None:
+    """Returns "login" or "logout" if the name or the route of the URL ends in it. A path could end in any slug."""
+    if match := request.resolver_match:
+        for text in match.url_name or "", match.route or "":
+            if found := re.search("(login|logout)$", text.rstrip("/?$")):
+                return found[1]
+    return None
 
 
 def _cookie_name() -> str:

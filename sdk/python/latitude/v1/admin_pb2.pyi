@@ -473,7 +473,7 @@ class RegionReplicas(_message.Message):
     def __init__(self, region: _Optional[str] = ..., replicas: _Optional[int] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "type", "ranges", "split_at", "place", "log_only", "default_level", "value_len_max", "learners", "prefer", "follow_readers", "default_ttl_ms", "group_separator", "keep_deletes_ms", "compress", "homes", "max_size_bytes")
+    __slots__ = ("name", "type", "ranges", "split_at", "place", "log_only", "default_level", "value_len_max", "learners", "prefer", "follow_readers", "default_ttl_ms", "group_separator", "keep_deletes_ms", "compress", "homes", "max_size_bytes", "keep_changes_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
@@ -491,6 +491,7 @@ class CreateKeyspaceRequest(_message.Message):
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     HOMES_FIELD_NUMBER: _ClassVar[int]
     MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_CHANGES_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: ValueType
     ranges: int
@@ -508,7 +509,8 @@ class CreateKeyspaceRequest(_message.Message):
     compress: bool
     homes: _containers.RepeatedCompositeFieldContainer[Home]
     max_size_bytes: int
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., split_at: _Optional[_Iterable[bytes]] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: _Optional[bool] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., max_size_bytes: _Optional[int] = ...) -> None: ...
+    keep_changes_ms: int
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., split_at: _Optional[_Iterable[bytes]] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: _Optional[bool] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., homes: _Optional[_Iterable[_Union[Home, _Mapping]]] = ..., max_size_bytes: _Optional[int] = ..., keep_changes_ms: _Optional[int] = ...) -> None: ...
 
 class CreateKeyspaceReply(_message.Message):
     __slots__ = ("keyspace",)
@@ -527,7 +529,7 @@ class ListKeyspacesReply(_message.Message):
     def __init__(self, keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ...) -> None: ...
 
 class KeyspaceStatus(_message.Message):
-    __slots__ = ("keyspace_id", "name", "type", "ranges", "place", "log_only", "default_level", "value_len_max", "learners", "prefer", "follow_readers", "default_ttl_ms", "group_separator", "keep_deletes_ms", "compress", "max_size_bytes", "size_bytes")
+    __slots__ = ("keyspace_id", "name", "type", "ranges", "place", "log_only", "default_level", "value_len_max", "learners", "prefer", "follow_readers", "default_ttl_ms", "group_separator", "keep_deletes_ms", "compress", "max_size_bytes", "size_bytes", "keep_changes_ms")
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
@@ -545,6 +547,7 @@ class KeyspaceStatus(_message.Message):
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_CHANGES_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace_id: int
     name: str
     type: ValueType
@@ -562,7 +565,8 @@ class KeyspaceStatus(_message.Message):
     compress: bool
     max_size_bytes: int
     size_bytes: int
-    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: _Optional[bool] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., max_size_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    keep_changes_ms: int
+    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., type: _Optional[_Union[ValueType, str]] = ..., ranges: _Optional[int] = ..., place: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., log_only: _Optional[bool] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., learners: _Optional[_Iterable[_Union[RegionReplicas, _Mapping]]] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., group_separator: _Optional[bytes] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., max_size_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., keep_changes_ms: _Optional[int] = ...) -> None: ...
 
 class DropKeyspaceRequest(_message.Message):
     __slots__ = ("name",)
@@ -673,6 +677,76 @@ class SplitRangeReply(_message.Message):
     right_range_id: int
     created: bool
     def __init__(self, left_range_id: _Optional[int] = ..., right_range_id: _Optional[int] = ..., created: _Optional[bool] = ...) -> None: ...
+
+class MergeRangesRequest(_message.Message):
+    __slots__ = ("keyspace", "range_id", "dry_run")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    range_id: int
+    dry_run: bool
+    def __init__(self, keyspace: _Optional[str] = ..., range_id: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class MergeRangesReply(_message.Message):
+    __slots__ = ("merged", "ranges", "range_id", "has_more", "waits_for", "kept")
+    MERGED_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    RANGE_ID_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    merged: int
+    ranges: int
+    range_id: int
+    has_more: bool
+    waits_for: str
+    kept: _containers.RepeatedCompositeFieldContainer[KeptBounds]
+    def __init__(self, merged: _Optional[int] = ..., ranges: _Optional[int] = ..., range_id: _Optional[int] = ..., has_more: _Optional[bool] = ..., waits_for: _Optional[str] = ..., kept: _Optional[_Iterable[_Union[KeptBounds, _Mapping]]] = ...) -> None: ...
+
+class KeptBounds(_message.Message):
+    __slots__ = ("bounds", "reason")
+    BOUNDS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    bounds: int
+    reason: str
+    def __init__(self, bounds: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class PurgeRequest(_message.Message):
+    __slots__ = ("keyspace", "status_only")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    STATUS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    status_only: bool
+    def __init__(self, keyspace: _Optional[str] = ..., status_only: _Optional[bool] = ...) -> None: ...
+
+class PurgeReply(_message.Message):
+    __slots__ = ("number", "step", "waits_for", "finished")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    step: int
+    waits_for: _containers.RepeatedScalarFieldContainer[str]
+    finished: PurgeResult
+    def __init__(self, number: _Optional[int] = ..., step: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., finished: _Optional[_Union[PurgeResult, _Mapping]] = ...) -> None: ...
+
+class PurgeResult(_message.Message):
+    __slots__ = ("number", "called_unix_ms", "keyspace", "stores", "remains", "removed_nodes")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    CALLED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    STORES_FIELD_NUMBER: _ClassVar[int]
+    REMAINS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_NODES_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    called_unix_ms: int
+    keyspace: str
+    stores: int
+    remains: _containers.RepeatedScalarFieldContainer[str]
+    removed_nodes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, number: _Optional[int] = ..., called_unix_ms: _Optional[int] = ..., keyspace: _Optional[str] = ..., stores: _Optional[int] = ..., remains: _Optional[_Iterable[str]] = ..., removed_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PlanRequest(_message.Message):
     __slots__ = ("join", "decommission")
@@ -1005,7 +1079,7 @@ class SetNodeReply(_message.Message):
     def __init__(self, node: _Optional[_Union[NodeStatus, _Mapping]] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "place", "learners", "default_level", "value_len_max", "prefer", "follow_readers", "default_ttl_ms", "keep_deletes_ms", "compress", "max_size_bytes")
+    __slots__ = ("name", "place", "learners", "default_level", "value_len_max", "prefer", "follow_readers", "default_ttl_ms", "keep_deletes_ms", "compress", "max_size_bytes", "keep_changes_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PLACE_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
@@ -1017,6 +1091,7 @@ class AlterKeyspaceRequest(_message.Message):
     KEEP_DELETES_MS_FIELD_NUMBER: _ClassVar[int]
     COMPRESS_FIELD_NUMBER: _ClassVar[int]
     MAX_SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_CHANGES_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     place: Placement
     learners: Placement
@@ -1028,7 +1103,8 @@ class AlterKeyspaceRequest(_message.Message):
     keep_deletes_ms: int
     compress: bool
     max_size_bytes: int
-    def __init__(self, name: _Optional[str] = ..., place: _Optional[_Union[Placement, _Mapping]] = ..., learners: _Optional[_Union[Placement, _Mapping]] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., max_size_bytes: _Optional[int] = ...) -> None: ...
+    keep_changes_ms: int
+    def __init__(self, name: _Optional[str] = ..., place: _Optional[_Union[Placement, _Mapping]] = ..., learners: _Optional[_Union[Placement, _Mapping]] = ..., default_level: _Optional[_Union[_types_pb2.Level, str]] = ..., value_len_max: _Optional[int] = ..., prefer: _Optional[str] = ..., follow_readers: _Optional[bool] = ..., default_ttl_ms: _Optional[int] = ..., keep_deletes_ms: _Optional[int] = ..., compress: _Optional[bool] = ..., max_size_bytes: _Optional[int] = ..., keep_changes_ms: _Optional[int] = ...) -> None: ...
 
 class Placement(_message.Message):
     __slots__ = ("regions",)
@@ -1571,17 +1647,19 @@ class BackupStatus(_message.Message):
     def __init__(self, place: _Optional[str] = ..., moment: _Optional[int] = ..., age_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., hold_left_ms: _Optional[int] = ...) -> None: ...
 
 class ConsumerLag(_message.Message):
-    __slots__ = ("name", "keyspace", "lag_ms", "running", "failing", "hold_left_ms")
+    __slots__ = ("name", "keyspace", "lag_ms", "running", "failing", "hold_left_ms", "needs_old_changes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     LAG_MS_FIELD_NUMBER: _ClassVar[int]
     RUNNING_FIELD_NUMBER: _ClassVar[int]
     FAILING_FIELD_NUMBER: _ClassVar[int]
     HOLD_LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_OLD_CHANGES_FIELD_NUMBER: _ClassVar[int]
     name: str
     keyspace: str
     lag_ms: int
     running: bool
     failing: bool
     hold_left_ms: int
-    def __init__(self, name: _Optional[str] = ..., keyspace: _Optional[str] = ..., lag_ms: _Optional[int] = ..., running: _Optional[bool] = ..., failing: _Optional[bool] = ..., hold_left_ms: _Optional[int] = ...) -> None: ...
+    needs_old_changes: bool
+    def __init__(self, name: _Optional[str] = ..., keyspace: _Optional[str] = ..., lag_ms: _Optional[int] = ..., running: _Optional[bool] = ..., failing: _Optional[bool] = ..., hold_left_ms: _Optional[int] = ..., needs_old_changes: _Optional[bool] = ...) -> None: ...

@@ -46,7 +46,7 @@ class TakeReply(_message.Message):
     def __init__(self, allowed: _Optional[bool] = ..., retry_after_ms: _Optional[int] = ..., remaining: _Optional[int] = ..., reset_after_ms: _Optional[int] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("tag", "keyspace", "keyspace_id", "range_id", "range_epoch", "level", "accept", "id", "token", "timeout_ms", "receipt", "max_staleness_ms", "request_id", "no_forward", "ack_replicas", "region", "ttl_ms", "session_slot", "slot_reset", "relay", "checks_reads", "contended_call", "may_be_stale", "traceparent", "moment", "report_stages", "id_replaceable", "deleted_prefix_len", "get", "put", "delete", "compare_and_set", "scan", "counter_add", "counter_reset", "set_add", "set_remove", "map_put", "map_remove", "flag_enable", "flag_disable", "get_many", "transact", "lock", "renew_lock", "unlock", "join", "query", "touch", "persist", "edit", "get_part", "commit")
+    __slots__ = ("tag", "keyspace", "keyspace_id", "range_id", "range_epoch", "level", "accept", "id", "token", "timeout_ms", "receipt", "max_staleness_ms", "request_id", "no_forward", "ack_replicas", "region", "ttl_ms", "session_slot", "slot_reset", "relay", "checks_reads", "contended_call", "may_be_stale", "traceparent", "moment", "report_stages", "id_replaceable", "deleted_prefix_len", "get", "put", "delete", "compare_and_set", "scan", "counter_add", "counter_reset", "set_add", "set_remove", "map_put", "map_remove", "flag_enable", "flag_disable", "get_many", "transact", "lock", "renew_lock", "unlock", "join", "query", "touch", "persist", "edit", "get_part", "commit", "delete_prefix", "put_keeping_expiry", "compare_and_set_keeping_expiry")
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +100,9 @@ class Command(_message.Message):
     EDIT_FIELD_NUMBER: _ClassVar[int]
     GET_PART_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    PUT_KEEPING_EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_AND_SET_KEEPING_EXPIRY_FIELD_NUMBER: _ClassVar[int]
     tag: int
     keyspace: str
     keyspace_id: int
@@ -153,7 +156,10 @@ class Command(_message.Message):
     edit: Edit
     get_part: GetPart
     commit: Commit
-    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: _Optional[bool] = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: _Optional[bool] = ..., relay: _Optional[bool] = ..., checks_reads: _Optional[bool] = ..., contended_call: _Optional[int] = ..., may_be_stale: _Optional[bool] = ..., traceparent: _Optional[str] = ..., moment: _Optional[bytes] = ..., report_stages: _Optional[bool] = ..., id_replaceable: _Optional[bool] = ..., deleted_prefix_len: _Optional[int] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ...) -> None: ...
+    delete_prefix: DeletePrefix
+    put_keeping_expiry: Put
+    compare_and_set_keeping_expiry: CompareAndSet
+    def __init__(self, tag: _Optional[int] = ..., keyspace: _Optional[str] = ..., keyspace_id: _Optional[int] = ..., range_id: _Optional[int] = ..., range_epoch: _Optional[int] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., accept: _Optional[_Iterable[_Union[_types_pb2.Level, str]]] = ..., id: _Optional[_Union[_types_pb2.OperationId, _Mapping]] = ..., token: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ..., receipt: _Optional[_Union[_types_pb2.ReceiptDetail, str]] = ..., max_staleness_ms: _Optional[int] = ..., request_id: _Optional[str] = ..., no_forward: _Optional[bool] = ..., ack_replicas: _Optional[int] = ..., region: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., session_slot: _Optional[int] = ..., slot_reset: _Optional[bool] = ..., relay: _Optional[bool] = ..., checks_reads: _Optional[bool] = ..., contended_call: _Optional[int] = ..., may_be_stale: _Optional[bool] = ..., traceparent: _Optional[str] = ..., moment: _Optional[bytes] = ..., report_stages: _Optional[bool] = ..., id_replaceable: _Optional[bool] = ..., deleted_prefix_len: _Optional[int] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSet, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., get_many: _Optional[_Union[GetMany, _Mapping]] = ..., transact: _Optional[_Union[Transact, _Mapping]] = ..., lock: _Optional[_Union[Lock, _Mapping]] = ..., renew_lock: _Optional[_Union[RenewLock, _Mapping]] = ..., unlock: _Optional[_Union[Unlock, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., touch: _Optional[_Union[Touch, _Mapping]] = ..., persist: _Optional[_Union[Persist, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., get_part: _Optional[_Union[GetPart, _Mapping]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., delete_prefix: _Optional[_Union[DeletePrefix, _Mapping]] = ..., put_keeping_expiry: _Optional[_Union[Put, _Mapping]] = ..., compare_and_set_keeping_expiry: _Optional[_Union[CompareAndSet, _Mapping]] = ...) -> None: ...
 
 class Join(_message.Message):
     __slots__ = ("tokens",)
@@ -190,6 +196,14 @@ class Delete(_message.Message):
     key: bytes
     context: bytes
     def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ...) -> None: ...
+
+class DeletePrefix(_message.Message):
+    __slots__ = ("prefix", "page")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    page: bytes
+    def __init__(self, prefix: _Optional[bytes] = ..., page: _Optional[bytes] = ...) -> None: ...
 
 class CompareAndSet(_message.Message):
     __slots__ = ("key", "absent", "value", "version", "new_value")
@@ -258,16 +272,18 @@ class Reduction(_message.Message):
     def __init__(self, sum: _Optional[str] = ..., min: _Optional[str] = ..., max: _Optional[str] = ..., top: _Optional[int] = ..., top_by: _Optional[str] = ...) -> None: ...
 
 class CounterAdd(_message.Message):
-    __slots__ = ("key", "amount", "least", "most")
+    __slots__ = ("key", "amount", "least", "most", "must_exist")
     KEY_FIELD_NUMBER: _ClassVar[int]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
     LEAST_FIELD_NUMBER: _ClassVar[int]
     MOST_FIELD_NUMBER: _ClassVar[int]
+    MUST_EXIST_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     amount: int
     least: int
     most: int
-    def __init__(self, key: _Optional[bytes] = ..., amount: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ...) -> None: ...
+    must_exist: bool
+    def __init__(self, key: _Optional[bytes] = ..., amount: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ..., must_exist: _Optional[bool] = ...) -> None: ...
 
 class CounterReset(_message.Message):
     __slots__ = ("key",)
@@ -402,7 +418,7 @@ class SpanMark(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., mark: _Optional[int] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
 
 class TransactWrite(_message.Message):
-    __slots__ = ("ttl_ms", "put", "delete", "counter_add", "counter_reset", "set_add", "set_remove", "map_put", "map_remove", "flag_enable", "flag_disable", "edit")
+    __slots__ = ("ttl_ms", "put", "delete", "counter_add", "counter_reset", "set_add", "set_remove", "map_put", "map_remove", "flag_enable", "flag_disable", "edit", "put_keeping_expiry")
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
@@ -415,6 +431,7 @@ class TransactWrite(_message.Message):
     FLAG_ENABLE_FIELD_NUMBER: _ClassVar[int]
     FLAG_DISABLE_FIELD_NUMBER: _ClassVar[int]
     EDIT_FIELD_NUMBER: _ClassVar[int]
+    PUT_KEEPING_EXPIRY_FIELD_NUMBER: _ClassVar[int]
     ttl_ms: int
     put: Put
     delete: Delete
@@ -427,7 +444,8 @@ class TransactWrite(_message.Message):
     flag_enable: FlagEnable
     flag_disable: FlagDisable
     edit: Edit
-    def __init__(self, ttl_ms: _Optional[int] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ...) -> None: ...
+    put_keeping_expiry: Put
+    def __init__(self, ttl_ms: _Optional[int] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAdd, _Mapping]] = ..., counter_reset: _Optional[_Union[CounterReset, _Mapping]] = ..., set_add: _Optional[_Union[SetAdd, _Mapping]] = ..., set_remove: _Optional[_Union[SetRemove, _Mapping]] = ..., map_put: _Optional[_Union[MapPut, _Mapping]] = ..., map_remove: _Optional[_Union[MapRemove, _Mapping]] = ..., flag_enable: _Optional[_Union[FlagEnable, _Mapping]] = ..., flag_disable: _Optional[_Union[FlagDisable, _Mapping]] = ..., edit: _Optional[_Union[Edit, _Mapping]] = ..., put_keeping_expiry: _Optional[_Union[Put, _Mapping]] = ...) -> None: ...
 
 class Commit(_message.Message):
     __slots__ = ("conditions", "writes")
@@ -486,7 +504,7 @@ class Unlock(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class Reply(_message.Message):
-    __slots__ = ("tag", "clock", "token", "receipt", "moment", "get", "write", "compare_and_set", "scan", "counter_add", "get_many", "transact", "lock", "join", "touch", "edit", "get_part", "commit", "error")
+    __slots__ = ("tag", "clock", "token", "receipt", "moment", "get", "write", "compare_and_set", "scan", "counter_add", "get_many", "transact", "lock", "join", "touch", "edit", "get_part", "commit", "delete_prefix", "error")
     TAG_FIELD_NUMBER: _ClassVar[int]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -505,6 +523,7 @@ class Reply(_message.Message):
     EDIT_FIELD_NUMBER: _ClassVar[int]
     GET_PART_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_PREFIX_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     tag: int
     clock: int
@@ -524,8 +543,9 @@ class Reply(_message.Message):
     edit: EditResult
     get_part: GetPartResult
     commit: CommitResult
+    delete_prefix: DeletePrefixResult
     error: _types_pb2.Error
-    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., moment: _Optional[_Union[MomentReply, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., commit: _Optional[_Union[CommitResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
+    def __init__(self, tag: _Optional[int] = ..., clock: _Optional[int] = ..., token: _Optional[bytes] = ..., receipt: _Optional[_Union[_types_pb2.Receipt, _Mapping]] = ..., moment: _Optional[_Union[MomentReply, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., write: _Optional[_Union[WriteResult, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetResult, _Mapping]] = ..., scan: _Optional[_Union[ScanResult, _Mapping]] = ..., counter_add: _Optional[_Union[CounterAddResult, _Mapping]] = ..., get_many: _Optional[_Union[GetManyResult, _Mapping]] = ..., transact: _Optional[_Union[TransactResult, _Mapping]] = ..., lock: _Optional[_Union[LockResult, _Mapping]] = ..., join: _Optional[_Union[JoinResult, _Mapping]] = ..., touch: _Optional[_Union[TouchResult, _Mapping]] = ..., edit: _Optional[_Union[EditResult, _Mapping]] = ..., get_part: _Optional[_Union[GetPartResult, _Mapping]] = ..., commit: _Optional[_Union[CommitResult, _Mapping]] = ..., delete_prefix: _Optional[_Union[DeletePrefixResult, _Mapping]] = ..., error: _Optional[_Union[_types_pb2.Error, _Mapping]] = ...) -> None: ...
 
 class MomentReply(_message.Message):
     __slots__ = ("moment", "run_again", "exact")
@@ -540,6 +560,14 @@ class MomentReply(_message.Message):
 class JoinResult(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class DeletePrefixResult(_message.Message):
+    __slots__ = ("deleted", "next_page")
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_FIELD_NUMBER: _ClassVar[int]
+    deleted: int
+    next_page: bytes
+    def __init__(self, deleted: _Optional[int] = ..., next_page: _Optional[bytes] = ...) -> None: ...
 
 class TouchResult(_message.Message):
     __slots__ = ("exists",)
@@ -776,7 +804,7 @@ class Row(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ("keyspace", "start", "end", "level", "position", "initial", "barrier", "token", "report_progress", "pass_stuck_transactions")
+    __slots__ = ("keyspace", "start", "end", "level", "position", "initial", "barrier", "token", "report_progress", "pass_stuck_transactions", "every_change", "since_ms", "deleted_after")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -787,6 +815,9 @@ class WatchRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REPORT_PROGRESS_FIELD_NUMBER: _ClassVar[int]
     PASS_STUCK_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    EVERY_CHANGE_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_AFTER_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     start: bytes
     end: bytes
@@ -797,7 +828,10 @@ class WatchRequest(_message.Message):
     token: bytes
     report_progress: bool
     pass_stuck_transactions: bool
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: _Optional[bool] = ..., barrier: _Optional[bool] = ..., token: _Optional[bytes] = ..., report_progress: _Optional[bool] = ..., pass_stuck_transactions: _Optional[bool] = ...) -> None: ...
+    every_change: bool
+    since_ms: int
+    deleted_after: int
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., level: _Optional[_Union[_types_pb2.Level, str]] = ..., position: _Optional[bytes] = ..., initial: _Optional[bool] = ..., barrier: _Optional[bool] = ..., token: _Optional[bytes] = ..., report_progress: _Optional[bool] = ..., pass_stuck_transactions: _Optional[bool] = ..., every_change: _Optional[bool] = ..., since_ms: _Optional[int] = ..., deleted_after: _Optional[int] = ...) -> None: ...
 
 class WatchFrame(_message.Message):
     __slots__ = ("events", "position", "position_continues", "token", "caught_up", "stalled", "complete_to", "merged_to", "part", "last_part", "passed")
@@ -846,7 +880,7 @@ class Span(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class Event(_message.Message):
-    __slots__ = ("kind", "key", "end", "value", "typed", "version", "expiry", "changed", "merged")
+    __slots__ = ("kind", "key", "end", "value", "typed", "version", "expiry", "changed", "merged", "detail")
     KIND_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -856,6 +890,7 @@ class Event(_message.Message):
     EXPIRY_FIELD_NUMBER: _ClassVar[int]
     CHANGED_FIELD_NUMBER: _ClassVar[int]
     MERGED_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
     kind: EventKind
     key: bytes
     end: bytes
@@ -865,7 +900,30 @@ class Event(_message.Message):
     expiry: Expiry
     changed: int
     merged: bool
-    def __init__(self, kind: _Optional[_Union[EventKind, str]] = ..., key: _Optional[bytes] = ..., end: _Optional[bytes] = ..., value: _Optional[bytes] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., changed: _Optional[int] = ..., merged: _Optional[bool] = ...) -> None: ...
+    detail: ChangeDetail
+    def __init__(self, kind: _Optional[_Union[EventKind, str]] = ..., key: _Optional[bytes] = ..., end: _Optional[bytes] = ..., value: _Optional[bytes] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., changed: _Optional[int] = ..., merged: _Optional[bool] = ..., detail: _Optional[_Union[ChangeDetail, _Mapping]] = ...) -> None: ...
+
+class ChangeDetail(_message.Message):
+    __slots__ = ("old", "partial", "index")
+    OLD_FIELD_NUMBER: _ClassVar[int]
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    old: OldValue
+    partial: bool
+    index: int
+    def __init__(self, old: _Optional[_Union[OldValue, _Mapping]] = ..., partial: _Optional[bool] = ..., index: _Optional[int] = ...) -> None: ...
+
+class OldValue(_message.Message):
+    __slots__ = ("value", "typed", "version", "expiry")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TYPED_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    typed: TypedValue
+    version: _types_pb2.Version
+    expiry: Expiry
+    def __init__(self, value: _Optional[bytes] = ..., typed: _Optional[_Union[TypedValue, _Mapping]] = ..., version: _Optional[_Union[_types_pb2.Version, _Mapping]] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
 class BatchRequest(_message.Message):
     __slots__ = ("commands",)
@@ -906,7 +964,7 @@ class HelloRequest(_message.Message):
     def __init__(self, region: _Optional[str] = ...) -> None: ...
 
 class HelloReply(_message.Message):
-    __slots__ = ("cluster_id", "cluster_incarnation", "node", "region", "zone", "clock", "version", "not_serving", "feature_level", "session_slots")
+    __slots__ = ("cluster_id", "cluster_incarnation", "node", "region", "zone", "clock", "version", "not_serving", "feature_level", "session_slots", "reachable_neighbours")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -917,6 +975,7 @@ class HelloReply(_message.Message):
     NOT_SERVING_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     SESSION_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_NEIGHBOURS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     cluster_incarnation: int
     node: int
@@ -927,7 +986,8 @@ class HelloReply(_message.Message):
     not_serving: str
     feature_level: int
     session_slots: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., clock: _Optional[int] = ..., version: _Optional[str] = ..., not_serving: _Optional[str] = ..., feature_level: _Optional[int] = ..., session_slots: _Optional[int] = ...) -> None: ...
+    reachable_neighbours: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, cluster_id: _Optional[bytes] = ..., cluster_incarnation: _Optional[int] = ..., node: _Optional[int] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., clock: _Optional[int] = ..., version: _Optional[str] = ..., not_serving: _Optional[str] = ..., feature_level: _Optional[int] = ..., session_slots: _Optional[int] = ..., reachable_neighbours: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LocateRequest(_message.Message):
     __slots__ = ("keyspace", "start", "end", "region", "limit")

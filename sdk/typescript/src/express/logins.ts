@@ -16,13 +16,19 @@ import type { Written } from "../results.js";
 const alive = (id: string) => `${id}/alive`;
 const data = (id: string) => `${id}/data`;
 
-/** The logins as one session sees them. Its calls must not overlap. */
+/**
+ * The logins as one session sees them. Its calls must not overlap.
+ *
+ * While a user's token is blocked, a new session could load old data, and its save would erase the user's last change.
+ * So only a logout or a new login gives up that token.
+ */
 export class Logins {
   readonly #database: Database;
   readonly #firstToken: string | undefined;
   #session: Client | undefined;
-  /** The error for which the first session was given up. A login that is missing since then may exist elsewhere. */
+  /** The error for which the client's own session was given up. A login that is missing since then may exist elsewhere. */
   #blocked: LatitudeError | undefined;
+  #hasFailedToLoad = false;
 
   /** Without a token, it uses the client's own session. */
   constructor(database: Database, token?: string) {
@@ -38,7 +44,7 @@ export class Logins {
   async create(id: string, value: string, ttlMs: number): Promise<void> {
     const options = { ttlMs: limitTtl(ttlMs) };
     const puts = [ops.put(alive(id), "", options), ops.put(data(id), value, options)];
-    await this.#run(async (db) => succeeded(await db.batch(puts)));
+    await this.#writeInAnySession(puts);
   }
 
   /** Undefined only if the login does not exist. If this region cannot know that, it fails. */
@@ -49,8 +55,7 @@ export class Logins {
       if (this.#blocked) throw this.#blocked;
       return undefined;
     } catch (error) {
-      // A logout may follow. It must not wait for a session that may be the cause.
-      this.#session = this.#session?.session();
+      this.#hasFailedToLoad = true;
       throw error;
     }
   }
@@ -70,12 +75,19 @@ export class Logins {
 
   /** It also ends a login that has not reached this region yet. */
   async end(ids: string[]): Promise<void> {
-    const deletes = ids.flatMap((id) => [ops.delete(alive(id)), ops.delete(data(id))]);
-    await this.#run(async (db) => succeeded(await db.batch(deletes)));
+    await this.#writeInAnySession(ids.flatMap((id) => [ops.delete(alive(id)), ops.delete(data(id))]));
   }
 
-  /** If no node can serve the session, repeats the call once in a new one. */
-  async #run<T>(call: (db: Client) => Promise<T>): Promise<T> {
+  /** For writes that depend on no earlier save. */
+  async #writeInAnySession(writes: ops.Operation[]): Promise<void> {
+    // The token may be the cause, and the user must not wait for it a second time.
+    if (this.#hasFailedToLoad) this.#session = this.#session?.session();
+    this.#hasFailedToLoad = false;
+    await this.#run(async (db) => succeeded(await db.batch(writes)), { needsToken: false });
+  }
+
+  /** If no node can serve the session, repeats the call once in a new one, unless it needs the user's token. */
+  async #run<T>(call: (db: Client) => Promise<T>, { needsToken = true } = {}): Promise<T> {
     if (!this.#session) {
       const db = await this.#database.open();
       this.#session = this.#firstToken === undefined ? db : db.session(this.#firstToken);
@@ -84,8 +96,12 @@ export class Logins {
       return await call(this.#session);
     } catch (error) {
       if (!(error instanceof LatitudeError && error.blocksSession) || error === this.#blocked) throw error;
-      // The token of another cluster promises no write of this one.
-      if (!OF_THE_TOKEN.includes(error.reason)) this.#blocked = error;
+      // A rejected token, such as that of another cluster, promises no write of this one.
+      if (!OF_THE_TOKEN.includes(error.reason)) {
+        // All users share the client's own session, so one unreachable save would lock them all out.
+        if (this.#firstToken === undefined) this.#blocked = error;
+        else if (needsToken) throw error;
+      }
       // The client has replaced its own session already.
       if (error.reason !== "SESSION_RESET") this.#session = this.#session.session();
       return call(this.#session);

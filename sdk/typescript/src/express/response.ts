@@ -28,12 +28,16 @@ export function beforeEnd(res: Response, next: NextFunction, hooks: Ending): voi
   const finish = (args: unknown[]) => hooks.end(() => end(...args), state === "failed");
   const fail = (error: unknown) => {
     state = "failed";
-    if (!res.headersSent) OF_THE_CONTENT.forEach((name) => res.status(500).removeHeader(name));
+    if (!res.headersSent) {
+      // A response of `node:http` has no method `status`.
+      res.statusCode = 500;
+      OF_THE_CONTENT.forEach((name) => res.removeHeader(name));
+    }
     next(error);
   };
   const wait = async (prepared: Promise<void>, args: unknown[]) => {
     state = "waiting";
-    await prepared.finally(freeze(res));
+    await prepared.finally(hold(res));
     state = "prepared";
     finish(args);
   };
@@ -50,17 +54,22 @@ export function beforeEnd(res: Response, next: NextFunction, hooks: Ending): voi
   };
 }
 
-/** For the site, the response is sent, so a later handler must not change it. Returns a function that ends this. */
-function freeze(res: Response): () => void {
-  const { statusCode } = res;
-  const fixed = { headersSent: true, setHeader: () => res, removeHeader: () => {}, write: () => false };
-  const before = Object.keys(fixed).map((name) => [name, Object.getOwnPropertyDescriptor(res, name)] as const);
-  for (const [name, value] of Object.entries(fixed)) Object.defineProperty(res, name, { value, configurable: true, writable: true });
+/**
+ * Makes a response behave as a sent one while its save runs. Returns a function that ends this.
+ *
+ * Its headers cannot really be sent, because their cookie needs the token of that save. But sites rely on `headersSent`
+ * right after `res.send`: a guard stops its handler by it, and Express omits its page for 404.
+ */
+function hold(res: Response): () => void {
+  const ignore = () => res;
+  const held = { setHeader: ignore, appendHeader: ignore, removeHeader: ignore, writeHead: ignore, flushHeaders: ignore, write: () => false };
+  // eslint-disable-next-line @typescript-eslint/unbound-method -- They return to the same object.
+  const { statusCode, setHeader, appendHeader, removeHeader, writeHead, flushHeaders, write } = res;
+  Object.assign(res, held);
+  // This hides Node's getter, which is on the prototype.
+  Object.defineProperty(res, "headersSent", { value: true, configurable: true });
   return () => {
-    res.statusCode = statusCode;
-    for (const [name, own] of before) {
-      if (own) Object.defineProperty(res, name, own);
-      else Reflect.deleteProperty(res, name);
-    }
+    Object.assign(res, { statusCode, setHeader, appendHeader, removeHeader, writeHead, flushHeaders, write });
+    Reflect.deleteProperty(res, "headersSent");
   };
 }

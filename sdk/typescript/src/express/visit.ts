@@ -41,6 +41,8 @@ export class Visit extends LoginStore {
   #sentId: string | undefined;
   /** The attributes of the site's cookie. Undefined until the request has a session. */
   #cookie: Cookie | undefined;
+  /** The id with which the handler began. */
+  #firstId: string | undefined;
   /** The state of the session that needs no save. */
   #clean: string | undefined;
   #hasSaved = false;
@@ -112,9 +114,9 @@ export class Visit extends LoginStore {
 
   #begin(res: Response, next: NextFunction): void {
     const [req, { resave, saveUninitialized }] = [this.#req, this.#site.options];
-    this.#cookie = req.session.cookie;
+    [this.#cookie, this.#firstId] = [req.session.cookie, req.sessionID];
     const savesUnchanged = req.sessionID === this.#sentId ? resave : saveUninitialized;
-    if (!savesUnchanged || this.#loadError) this.#clean = stateOf(req.sessionID, req.session);
+    if (!savesUnchanged || this.#loadError) this.#clean = this.#stateOf(req.sessionID, req.session);
     beforeEnd(res, next, {
       prepare: () => {
         // The handler has taken the user for a visitor, so its page could report a logout that has not happened.
@@ -152,11 +154,18 @@ export class Visit extends LoginStore {
 
   #isDirty(): boolean {
     const { session: data, sessionID } = this.#req;
-    return Boolean(data) && typeof sessionID === "string" && stateOf(sessionID, data) !== this.#clean;
+    return Boolean(data) && typeof sessionID === "string" && this.#stateOf(sessionID, data) !== this.#clean;
+  }
+
+  /** As in express-session, a change of `cookie` alone needs a save only after `regenerate`. */
+  #stateOf(id: string, data: SessionData): string {
+    // `expires` moves with each touch, while `originalMaxAge` has the lifetime.
+    const cookie = id === this.#firstId ? undefined : { ...data.cookie, _expires: undefined };
+    return JSON.stringify([id, { ...data, cookie }]);
   }
 
   async #saveOwn(data: SessionData): Promise<void> {
-    const state = stateOf(this.#req.sessionID, data);
+    const state = this.#stateOf(this.#req.sessionID, data);
     if (this.#loadError) {
       // The empty session must not replace the user's login. Passport saves it unchanged before a logout.
       if (state === this.#clean) return;
@@ -188,11 +197,6 @@ export class Visit extends LoginStore {
     if (token !== this.#sentToken) added.push(serialize(this.#tokenName, token && sign(token, this.#secrets[0]!), attributes));
     if (added.length) res.setHeader("Set-Cookie", [...all, ...added]);
   }
-}
-
-/** As in express-session, a change of `cookie` alone needs no save. */
-function stateOf(id: string, data: SessionData): string {
-  return JSON.stringify([id, { ...data, cookie: undefined }]);
 }
 
 /** The parts of express-session's class that its published types omit. */

@@ -1,7 +1,9 @@
 // Tests of `latitude/express` on one node, which starts from LATITUDE_BIN.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
+import { createServer as createHttpServer } from "node:http";
 import { createRequire } from "node:module";
 import { connect as connectTcp, createServer } from "node:net";
 import process from "node:process";
@@ -9,7 +11,7 @@ import { after, describe, mock, test } from "node:test";
 import { clearInterval, setInterval } from "node:timers";
 import { promisify } from "node:util";
 
-import { Client, connect } from "latitude";
+import { Client, connect, LatitudeError } from "latitude";
 import { LatitudeStore } from "latitude/express";
 import { KeyvLatitude } from "latitude/keyv";
 import * as testing from "latitude/testing";
@@ -47,24 +49,24 @@ async function assertTtl(id, ttlMs) {
   }
 }
 
-/** A loopback port that leads to the node while `isUp`. */
+/** A loopback port that leads to the node of the last call of `leadTo`, if any. */
 async function gate() {
   const sockets = new Set();
-  let isUp = false;
+  let target;
   const server = createServer((socket) => {
-    if (!isUp) return socket.destroy();
-    const [host, port] = node.address.split(":");
+    if (!target) return socket.destroy();
+    const [host, port] = target.address.split(":");
     const upstream = connectTcp(Number(port), host);
     for (const end of [socket, upstream]) sockets.add(end.on("error", () => {}));
     socket.pipe(upstream).pipe(socket);
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
-  const set = (up) => {
-    isUp = up;
-    if (!up) sockets.forEach((socket) => socket.destroy());
+  const leadTo = (next) => {
+    target = next;
+    sockets.forEach((socket) => socket.destroy());
   };
-  toStop.push(() => (set(false), server.close()));
-  return { url: `latitude://127.0.0.1:${server.address().port}`, set };
+  toStop.push(() => (leadTo(undefined), server.close()));
+  return { url: `latitude://127.0.0.1:${server.address().port}`, leadTo };
 }
 
 const site = await open();
@@ -101,6 +103,47 @@ test("express-session does not repeat a save", async () => {
   mock.restoreAll();
 });
 
+describe("a blocked token", () => {
+  /** Until the end of the test, the method fails in every session that has a token. */
+  function block(t, name) {
+    const original = Client.prototype[name];
+    t.mock.method(Client.prototype, name, function (...args) {
+      return this.token ? Promise.reject(new LatitudeError("REPLICA_BEHIND", "")) : original.apply(this, args);
+    });
+  }
+
+  for (const [step, method] of [["load", "getMany"], ["save", "batch"]]) {
+    test(`fails a ${step} and keeps both cookies, but allows a logout and a new login`, async (t) => {
+      const lenient = await open({ rolling: true, endsLogin: (req) => req.url.startsWith("/log") });
+      const [user, leaver, changer] = [await loggedIn(site), await loggedIn(site), await loggedIn(site)];
+      block(t, method);
+      await user.sees(lenient, "/add/tea", "500 REPLICA_BEHIND");
+      assert.deepEqual(user.received, []);
+      await leaver.sees(lenient, "/logout", "bye");
+      await changer.sees(lenient, "/login/bob", "bob");
+      t.mock.restoreAll();
+      await user.sees(site, "/", "ada");
+      await changer.sees(site, "/", "bob");
+    });
+  }
+
+  test("outlasts a failed reload that the handler ignores", async (t) => {
+    const reloading = await open({}, (app) => app.get("/reload", (req, res) => (block(t, "getMany"), req.session.reload(() => res.send("ok")))));
+    const user = await loggedIn(site);
+    await user.sees(reloading, "/reload", "ok");
+    assert.deepEqual(user.received, []);
+  });
+
+  test("is given up if all users share it", async (t) => {
+    const { id } = await loggedIn(site);
+    const run = (method, ...args) => promisify(site.store[method]).call(site.store, ...args);
+    await run("set", "shared", { cookie: {} });
+    block(t, "getMany");
+    assert.equal((await run("get", id)).user, "ada");
+    await assert.rejects(run("get", "elsewhere"), { reason: "REPLICA_BEHIND" });
+  });
+});
+
 describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
   test("the cookies of another cluster are no login, and do not prevent one", async () => {
     const [user, other] = [await loggedIn(site), await open({}, undefined, { url: otherNode.url })];
@@ -110,7 +153,7 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
   });
 
   test("a site starts during an outage, which is an error and never a logout", async () => {
-    const [user, { url, set }] = [await loggedIn(site), await gate()];
+    const [user, { url, leadTo }] = [await loggedIn(site), await gate()];
     const cutOff = await open({ saveUninitialized: true }, undefined, { url, timeoutMs: undefined });
     const fails = async (browser, path, keepsLogin) => {
       assert.match(await browser.get(cutOff, path), /^500 [A-Z_]+$/);
@@ -118,12 +161,62 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
     };
     await Promise.all([fails(user, "/", true), fails(new Browser(), "/", false)]);
     assert.deepEqual(user.received, []);
-    set(true);
+    leadTo(node);
     await eventually(() => user.sees(cutOff, "/", "ada"));
-    set(false);
+    leadTo(undefined);
     await Promise.all([fails(user, "/", true), fails(user.copy(), "/logout", false)]);
-    set(true);
+    leadTo(node);
     await eventually(() => user.sees(cutOff, "/", "ada"));
+  });
+
+  test("the adapters follow a restore into another cluster, and fail until it is finished", async () => {
+    const { url, leadTo } = await gate();
+    leadTo(node);
+    const [moved, cache] = [await open({}, undefined, { url: `${url}/moved`, timeoutMs: undefined }), new KeyvLatitude(`${url}/moved-cache`)];
+    const target = await connect(otherNode.url, { timeoutMs: PATIENT_MS });
+    const unused = new KeyvLatitude({ url: `${url}/unused`, timeoutMs: PATIENT_MS });
+    toStop.push(() => (target.close(), cache.disconnect(), unused.disconnect()));
+    const user = await eventually(() => loggedIn(moved));
+    await eventually(() => cache.set("k", "v"));
+    const bothFail = async (message) => {
+      const pageFails = () => user.sees(moved, "/", "500 KEYSPACE_UNKNOWN");
+      await Promise.all([eventually(pageFails), eventually(() => assert.rejects(cache.get("k"), { reason: "KEYSPACE_UNKNOWN", message }))]);
+      assert.deepEqual(user.received, []);
+    };
+    leadTo(otherNode);
+    await assert.rejects(unused.get("k"), { reason: "KEYSPACE_UNKNOWN" });
+    // The second round follows a failed attempt to connect.
+    for (let round = 0; round < 2; round++) await bothFail(/lacks the keyspace/);
+    // These are the steps of `latitude restore`. Each `createKeyspace` fails if an adapter has created that keyspace.
+    const progress = "restore.00000000000000ab";
+    for (const name of [progress, "restore.orders", "moved", "moved-cache"]) await target.createKeyspace(name);
+    await bothFail(/unfinished restore/);
+    for (const name of ["moved", "moved-cache"]) {
+      for await (const { key, value } of db.keyspace(name).scan()) await target.keyspace(name).put(key, value);
+    }
+    await target.dropKeyspace(progress);
+    const page = await eventually(async () => {
+      const text = await user.get(moved);
+      assert.doesNotMatch(text, /^500 /);
+      return text;
+    });
+    assert.deepEqual([page, await eventually(() => cache.get("k"))], ["ada", "v"]);
+  });
+
+  test("a first call waits only for the restore of its own keyspace", async () => {
+    await using restored = await testing.node();
+    const target = await connect(restored.url, { timeoutMs: PATIENT_MS });
+    const open = (name) => new KeyvLatitude({ url: `${restored.url}/${name}`, timeoutMs: PATIENT_MS });
+    const [missing, filling, running] = ["missing", "filling", "running"].map(open);
+    toStop.push(() => (target.close(), missing.disconnect(), filling.disconnect(), running.disconnect()));
+    const progress = "restore.00000000000000ab";
+    for (const name of [progress, "filling", "running"]) await target.createKeyspace(name);
+    await target.keyspace(progress).put("filling", "{}");
+    for (const cache of [missing, filling]) await assert.rejects(cache.get("k"), /unfinished restore/);
+    assert(!(await target.listKeyspaces()).some(({ name }) => name === "missing"));
+    assert.equal(await running.get("k"), undefined);
+    await target.dropKeyspace(progress);
+    for (const cache of [missing, filling]) assert.equal(await cache.get("k"), undefined);
   });
 
   test("the empty session of a failed load replaces no login, and fakes no logout", async () => {
@@ -181,6 +274,43 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
       assert(!user.cookies.has(LOGIN) && user.cookies.get(TOKEN) !== old.cookies.get(TOKEN), path);
       await old.sees(forms, "/", "anonymous");
     }
+  });
+
+  test("a login has the lifetime that its handler sets after Passport's save", async () => {
+    const changes = {
+      longer: (cookie) => (cookie.maxAge = 30 * DAY_MS),
+      shorter: (cookie) => (cookie.maxAge = 2 * DAY_MS),
+      browser: (cookie) => (cookie.expires = false),
+    };
+    const weekly = await open({ cookie: { maxAge: 7 * DAY_MS } }, (app) =>
+      app.get("/passport/:change", async (req, res) => {
+        await call(req, "regenerate");
+        req.session.user = "ada";
+        await call(req, "save");
+        changes[req.params.change](req.session.cookie);
+        res.send("ada");
+      }),
+    );
+    for (const [change, days] of Object.entries({ longer: 30, shorter: 2, browser: 1 })) {
+      const user = new Browser();
+      await user.sees(weekly, `/passport/${change}`, "ada");
+      await assertTtl(user.id, days * DAY_MS);
+      await user.sees(weekly, "/add/tea", "ada tea");
+      await assertTtl(user.id, days * DAY_MS);
+    }
+  });
+
+  test("a failed save is an error on a server without Express", async () => {
+    const sessions = site.store.middleware({ secret: SECRET });
+    const server = createHttpServer((req, res) =>
+      sessions(req, res, (error) => {
+        if (!error) req.session.note = "x".repeat(3000);
+        res.end(error?.reason ?? "saved");
+      }),
+    ).listen(0, "127.0.0.1");
+    toStop.push(() => server.close().closeAllConnections());
+    await once(server, "listening");
+    await new Browser().sees({ address: `http://127.0.0.1:${server.address().port}` }, "/", "500 VALUE_TOO_LARGE");
   });
 
   test("no save undoes a logout", async () => {
@@ -242,11 +372,20 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
   });
 
   test("a response that waits for its save is already sent for later handlers", async () => {
+    let hasPassedGuard;
     const careless = await open({}, (app) => {
       app.use((req, res, next) => ((req.session.note = 1), res.send("first"), next()));
       app.get("/twice", (req, res) => res.status(400).send("the second response"));
+      app.get("/head", (req, res) => res.writeHead(400).end("the second response"));
+      app.get("/flush", (req, res) => res.appendHeader("ETag", "second").flushHeaders());
+      app.get("/guarded", (req, res) => (hasPassedGuard = !res.headersSent));
     });
-    for (const path of ["/twice", "/unknown"]) await new Browser().sees(careless, path, "first");
+    for (const path of ["/twice", "/head", "/flush", "/guarded", "/unknown"]) {
+      const user = new Browser();
+      await user.sees(careless, path, "first");
+      assert(user.cookies.has(TOKEN), path);
+    }
+    assert.equal(hasPassedGuard, false);
   });
 
   test("a failed save is an error page, and leaves the login", async () => {
@@ -285,9 +424,26 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
     assert.throws(() => site.store.middleware({ secret: SECRET, unset: "never" }), TypeError);
   });
 
-  test("CommonJS can load the adapters", { skip: !process.features.require_module }, () => {
+  test("`require` gives the same classes as `import`", () => {
     const require = createRequire(import.meta.url);
+    assert.equal(require("latitude").LatitudeError, LatitudeError);
     assert.equal(require("latitude/express").LatitudeStore, LatitudeStore);
     assert.equal(require("latitude/keyv").KeyvLatitude, KeyvLatitude);
+  });
+
+  test("the adapters work with a loader that cannot require ES modules, as Jest's", async () => {
+    const program = `
+      const { LatitudeError } = require("latitude");
+      const [{ LatitudeStore }, { KeyvLatitude }] = [require("latitude/express"), require("latitude/keyv")];
+      require("latitude/testing"), require("latitude/v1/types_pb.js");
+      const options = { url: process.argv[1], timeoutMs: ${PATIENT_MS} };
+      const store = new LatitudeStore(options);
+      store.get("none", (error, login) => {
+        store.close();
+        new KeyvLatitude(options).set("k", 1).catch((refusal) => console.log(error, login, refusal instanceof LatitudeError));
+      });`;
+    const words = ["--no-require-module", "--input-type=commonjs", "--eval", program, url];
+    const { stdout } = await promisify(execFile)(process.execPath, words, { cwd: import.meta.dirname, env: {} });
+    assert.equal(stdout, "null null true\n");
   });
 });

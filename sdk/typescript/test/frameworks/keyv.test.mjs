@@ -98,12 +98,24 @@ test("a call is repeated after the client has given up its session", async () =>
   batch.mockRestore();
 });
 
-test("a read during an outage is reported", async () => {
+describe("during an outage", async () => {
   const server = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
   await once(server, "listening");
-  const keyv = new Keyv(new KeyvLatitude({ url: `latitude://127.0.0.1:${server.address().port}`, timeoutMs: 200 }));
-  const errors = [];
-  keyv.on("error", (error) => errors.push(error.name));
-  expect([await keyv.get("k"), errors]).toEqual([undefined, ["LatitudeError"]]);
-  server.close();
+  afterAll(() => server.close());
+  const unreachable = () => new KeyvLatitude({ url: `latitude://127.0.0.1:${server.address().port}`, timeoutMs: 200 });
+
+  test.each([[5, Keyv], [6, Keyv6]])("Keyv %i reports each failed call once to its listener", async (_, Class) => {
+    const keyv = new Class({ store: unreachable() });
+    const errors = [];
+    keyv.on("error", (error) => errors.push(error.name));
+    expect([await keyv.get("k"), errors.splice(0)]).toEqual([undefined, ["LatitudeError"]]);
+    expect([await keyv.set("k", "v"), errors.splice(0)]).toEqual([false, ["LatitudeError"]]);
+  });
+
+  test("without a listener, only Keyv 6 throws", async () => {
+    const [five, six] = [Keyv, Keyv6].map((Class) => new Class({ store: unreachable() }));
+    expect([await five.get("k"), await five.set("k", "v")]).toEqual([undefined, false]);
+    await expect(six.get("k")).rejects.toBeInstanceOf(LatitudeError);
+    await expect(six.set("k", "v")).rejects.toBeInstanceOf(LatitudeError);
+  });
 });

@@ -136,10 +136,10 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
       assert.deepEqual(browser.received, []);
       await traveller.copy().sees(withoutMiddleware.ap, "/", "anonymous");
     };
-    const showsTheOldState = async () => {
+    const overwritesNoChange = async () => {
       await changer.sees(eu, "/add/tea", "ada tea");
-      // The patient site would wait for the old token.
-      await (await visit(changer, hasty, "/", "ada")).sees(sites.ap, "/", "ada");
+      assert.match(await changer.get(hasty, "/add/milk"), /^500 /);
+      assert.deepEqual(changer.received, []);
     };
     const ends = async (site, path, expected, ...cookies) => {
       const user = await beyond();
@@ -150,7 +150,7 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
     };
     await Promise.all([
       failsAndChangesNoCookie(),
-      showsTheOldState(),
+      overwritesNoChange(),
       // The load fails.
       ends(strict, "/logout", "bye"),
       ends(hasty, "/login/bob", "bob"),
@@ -176,6 +176,7 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
       for (const site of Object.values(sites)) await eventually(() => thief.copy().sees(site, "/", "anonymous"));
     };
     await traveller.sees(sites.ap, "/", "eve");
+    await changer.sees(sites.ap, "/add/milk", "ada tea milk");
     // This login follows all others of `eu`, so a region that has it has them too.
     await settled(sites);
     await Promise.all(ended.map(isGone));
