@@ -37,6 +37,25 @@ async fn warnings_name_the_flags_that_matter_for_a_dump() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_title_of_a_spreadsheet_does_not_become_a_key() -> Result<()> {
+    with_node("dumps-title", async |cli, _| {
+        for title in ["Staff list\t\t\r\n\t\t\r\n", "\u{feff}Staff list\r\n"] {
+            let file = format!("{title}id\tname\tcity\r\n1\tAnna\tRome\r\n");
+            std::fs::write(cli.dir.join("staff.tsv"), file)?;
+            let (_, notes) = cli.exits(2, "import staff.tsv").await?;
+            ensure!(notes.contains("title") && notes.contains("--key-column"), "{notes}");
+            ensure!(cli.ok("scan --keys-only").await?.is_empty());
+
+            cli.ok("import staff.tsv --key-column id --value name").await?;
+            ensure!(cli.ok("scan").await? == "1\tAnna\n");
+            cli.ok("delete 1").await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
 const ETCD: &str = "import - --format json --rows kvs --base64 key,value";
 
 /// A row of etcd with these other fields.

@@ -112,7 +112,7 @@ impl Parser {
         let line_end = source.line_end().await?;
         let mut line = 1 + skip_comments(&mut source, dump.comment, line_end).await?;
         let has_header = format == RowFormat::Tsv && !is_table && {
-            let found = source.peek(|head, is_all| tsv::has_header(head, is_all, line_end));
+            let found = source.peek(|head, is_all| tsv::has_header(head, is_all, line_end, line));
             found.await?.unwrap_or(Ok(false))?
         };
         let seen = (has_header || columns.is_some() || format == RowFormat::Csv || dump.object)

@@ -90,6 +90,12 @@ pub(crate) enum HeaderError {
          a key, write it as \\x6bey"
     )]
     RowOrHeader,
+    /// A TSV file without the columns `key` and `value` begins with a line that may be a title.
+    #[error(
+        "line {line} looks like a title: if line {next} is a header, select the key column with --key-column; \
+         otherwise remove the title and the blank lines, and write each row as KEY<TAB>VALUE"
+    )]
+    TitleOrRow { line: u64, next: u64 },
     /// The header does not end in the part of the file that is searched for it.
     #[error(
         "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: check that the file is \

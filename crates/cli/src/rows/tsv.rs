@@ -63,22 +63,38 @@ fn may_be_header(line: &[u8]) -> bool {
     rest.is_some_and(|rest| matches!(rest, b"" | b"\r") || rest.starts_with(b"\texpires_at="))
 }
 
-/// Whether a file is a table: the first line with several cells is a header. `None` if that needs more input.
+/// Whether a file is a table: its first line with several cells, apart from a title, is a header. `None` if that needs
+/// more input. `head` starts at the line `first_line`.
 pub(super) fn has_header(
     head: &[u8],
     is_all: bool,
     line_end: u8,
+    first_line: u64,
 ) -> Option<Result<bool, HeaderError>> {
-    for line in head.split_inclusive(|byte| *byte == line_end).take(HEADER_SEARCH_LINES) {
+    let lines = head.split_inclusive(|byte| *byte == line_end).take(HEADER_SEARCH_LINES);
+    // The first line with text: its number, and whether it would be imported as a key without a value.
+    let (mut title, mut is_set_apart) = (None, false);
+    for (number, line) in (first_line..).zip(lines) {
         let line = line.strip_suffix(&[line_end]).or(is_all.then_some(line))?;
-        let mut cells = line.split(|byte| *byte == b'\t').filter(|it| !it.trim_ascii().is_empty());
-        if cells.nth(1).is_some() {
-            let is_unclear = may_be_header(line);
-            return Some(if is_unclear {
-                Err(HeaderError::RowOrHeader)
-            } else {
-                Ok(is_header(line))
-            });
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let cells = line.split(|byte| *byte == b'\t').filter(|it| !it.trim_ascii().is_empty());
+        let (width, is_padded) = (cells.count(), line.ends_with(b"\t"));
+        if may_be_header(line) {
+            return Some(Err(HeaderError::RowOrHeader));
+        }
+        if is_header(line) {
+            return Some(Ok(true));
+        }
+        let is_wide = width > 2 && read(line, ValueType::Register) == Err(RowError::TwoTabs);
+        match title {
+            Some((_, true)) if line.iter().all(|byte| *byte == b'\t') => is_set_apart = true,
+            Some((line, _)) if is_wide || (is_set_apart && width > 1) => {
+                return Some(Err(HeaderError::TitleOrRow { line, next: number }));
+            }
+            // A spreadsheet pads a title to the width of its table, so a padded line decides nothing.
+            _ if is_wide || (width > 1 && !is_padded) => return Some(Ok(false)),
+            None if width > 0 => title = Some((number, width == 1 && is_padded)),
+            _ => {}
         }
     }
     let lines = head.iter().filter(|byte| **byte == line_end).count();
@@ -143,6 +159,31 @@ mod tests {
         assert_eq!(row, b"\\xef\\xbb\\xbfb\tv\n");
         let (key, ..) = read(row.trim_ascii_end(), ValueType::Register).unwrap();
         assert_eq!(key, "\u{feff}b");
+    }
+
+    #[test]
+    fn a_title_is_found_before_any_row_is_read() {
+        let title = |line, next| Err(HeaderError::TitleOrRow { line, next });
+        for (file, expected) in [
+            ("Staff\t\t\n\t\t\nid\tname\tcity\n", title(1, 3)),
+            ("Staff\t\t\r\nid\tname\tcity\r\n", title(1, 2)),
+            ("\nStaff\nid\tname\tcity", title(2, 3)),
+            ("Saved\ttoday\t\nid\tname\tcity\n", title(1, 2)),
+            ("Staff\t\n\t\nid\tname\n", title(1, 3)),
+            ("Staff\t\t\n\t\t\nKey\tValue\tcity\n", Ok(true)),
+            ("Saved\ttoday\t\nKey\tValue\tcity\n", Ok(true)),
+            // `export` writes an empty value like a padded title.
+            ("a\t\nb\t1\n", Ok(false)),
+            ("a\t\nb\t1\texpires_at=2030-01-01T00:00:00Z\n", Ok(false)),
+            ("a\t\n\n", Ok(false)),
+            ("a\t1\t\n\t\t\nb\t2\t\n", Ok(false)),
+            // These fail at their first bad row.
+            ("id\tname\tcity\n1\tAnna\tRome\n", Ok(false)),
+            ("a\t1\nb\t2\t3\n", Ok(false)),
+            ("# comment\n\na\t1\n", Ok(false)),
+        ] {
+            assert_eq!(has_header(file.as_bytes(), true, b'\n', 1), Some(expected), "{file:?}");
+        }
     }
 
     #[test]
