@@ -1,6 +1,6 @@
 # The build context is the directory `image` of a release, which context.sh assembles:
 #
-#   docker build --tag localhost/latitude:0.6.0 RELEASE_DIR/image
+#   docker build --tag localhost/latitude:0.7.0 RELEASE_DIR/image
 #
 # To build the image of an ARM release on x86-64, add `--platform linux/arm64`.
 FROM scratch

@@ -3,7 +3,7 @@
 name: latitude
 
 x-image: &image
-  image: localhost/latitude:0.6.0
+  image: localhost/latitude:0.7.0
   pull_policy: never
   read_only: true
   cap_drop: [ALL]

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The shared start of the packaging scripts. `cargo xtask release` runs each as:
 #
-#   VERSION=0.6.0 GLIBC=2.34 ARCH=x86_64 MANUAL=DIR SCRIPT PROGRAM OUT_DIR
+#   VERSION=0.7.0 GLIBC=2.34 ARCH=x86_64 MANUAL=DIR SCRIPT PROGRAM OUT_DIR
 #
 # The script puts its files into $STAGE, and writes one package into $OUT.
 set -euo pipefail
