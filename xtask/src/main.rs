@@ -55,9 +55,10 @@ cargo xtask <verb>
                 with less optimization. Every verb runs the setup that it needs.
 
   test          Run the quick tests: those of each crate, and clusters for each feature and level.
-  test --slow   Run all other tests, the examples in the documentation, and the injected bugs that
+  test --slow   Run the slow tests, the examples in the documentation, and the injected bugs that
                 have a directed test. Needs Python, Node.js, Go and Chromium.
-  test NAME...  Run only the tests, quick or slow, whose package::program::module::test contains a
+  test --long   Run the long searches, which CI leaves to `verify`.
+  test NAME...  Run only the tests of any tier whose package::program::module::test contains a
                 NAME: `test prune`, `test latitude-range`.
                 All forms list the slowest, ignored and skipped tests. They kill a test program
                 after 75 minutes, or after LATITUDE_TEST_MINUTES.

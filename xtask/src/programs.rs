@@ -78,7 +78,7 @@ impl Program {
 #[derive(Clone, Copy)]
 pub(crate) enum Selection<'a> {
     Tier(Tier),
-    /// The tests of both tiers that match one of these names.
+    /// The tests of all tiers that match one of these names.
     Names(&'a [String]),
 }
 
@@ -88,6 +88,7 @@ impl Selection<'_> {
         match self {
             Self::Tier(Tier::Quick) => "durations-quick.txt",
             Self::Tier(Tier::Slow) => "durations-slow.txt",
+            Self::Tier(Tier::Long) => "durations-long.txt",
             Self::Names(_) => "durations-named.txt",
         }
     }
@@ -118,7 +119,7 @@ pub(crate) fn run(selection: Selection<'_>) -> Result<()> {
     println!("{}", report::summary(&outcomes));
     if matches!(selection, Selection::Tier(Tier::Quick)) {
         println!(
-            "{left_out} tests and the examples in the documentation are left to `cargo xtask test --slow`"
+            "{left_out} tests and the examples in the documentation are left to `cargo xtask test --slow` and `--long`"
         );
     }
     let failed = outcomes.iter().filter(|outcome| outcome.failure.is_some());
@@ -127,7 +128,7 @@ pub(crate) fn run(selection: Selection<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Gives each program its selected tests. For a tier, returns the number of tests in the other one.
+/// Gives each program its selected tests. For a tier, returns the number of tests in the other ones.
 fn select(programs: &mut [Program], selection: Selection<'_>) -> Result<usize> {
     match selection {
         Selection::Names(names) => {

@@ -36,15 +36,19 @@ const SLOW: &[Step] = &[
     ("planted", planted::check_directed),
 ];
 
-/// Runs the quick tier, the slow tier with `--slow`, or the tests of both that match a name.
+const LONG: &[Step] =
+    &[("setup", || setup(Build::Quick)), ("tests", || programs::run(Selection::Tier(Tier::Long)))];
+
+/// Runs the quick tier, another one with `--slow` or `--long`, or the tests of all tiers that match a name.
 pub(crate) fn test(args: &[String]) -> Result<()> {
     match args {
         [] => run_steps(QUICK),
         [flag] if flag == "--slow" => run_steps(SLOW),
+        [flag] if flag == "--long" => run_steps(LONG),
         names => {
             ensure!(
                 !names.iter().any(|name| name.starts_with('-')),
-                "takes either --slow or names of tests, got `{}`; see `cargo xtask help`",
+                "takes --slow, --long or names of tests, got `{}`; see `cargo xtask help`",
                 names.join(" ")
             );
             setup(Build::Quick)?;

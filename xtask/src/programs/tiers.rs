@@ -1,4 +1,4 @@
-//! Divides the tests between `cargo xtask test` and `cargo xtask test --slow`, by the rules in `tests/tiers.txt`.
+//! Divides the tests between `cargo xtask test` and its flags `--slow` and `--long`, by the rules in `tests/tiers.txt`.
 //! Every test is in exactly one tier.
 
 use std::fs;
@@ -10,11 +10,13 @@ use crate::cargo;
 
 const PATH: &str = "tests/tiers.txt";
 
-/// One of the two parts of the tests.
+/// One of the three parts of the tests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tier {
     Quick,
     Slow,
+    /// Runs in `cargo xtask verify`, and not in CI.
+    Long,
 }
 
 /// Puts the tests whose `package::program::test` has this prefix into a tier.
@@ -23,7 +25,7 @@ struct Rule {
     tier: Tier,
 }
 
-/// Removes the tests of the other tier.
+/// Removes the tests of the other tiers.
 pub(super) fn retain(programs: &mut [Program], tier: Tier) -> Result<()> {
     let text = fs::read_to_string(cargo::root().join(PATH)).context(PATH)?;
     apply(&parse(&text)?, programs, tier)
@@ -41,7 +43,10 @@ fn parse(text: &str) -> Result<Vec<Rule>> {
         let (tier, start) = match line.strip_suffix('*').and_then(|rule| rule.split_once(' ')) {
             Some(("quick", start)) => (Tier::Quick, start),
             Some(("slow", start)) => (Tier::Slow, start),
-            _ => bail!("{PATH}: expected `quick NAME*` or `slow NAME*`, got `{line}`"),
+            Some(("long", start)) => (Tier::Long, start),
+            _ => {
+                bail!("{PATH}: expected `quick NAME*`, `slow NAME*` or `long NAME*`, got `{line}`")
+            }
         };
         rules.push(Rule { prefix: format!("{program}::{start}"), tier });
     }
@@ -86,9 +91,10 @@ mod tests {
 
     #[test]
     fn the_last_matching_rule_decides_and_every_test_has_one_tier() {
-        let rules = "# a comment\n[p::cluster]\nslow *\n\nquick a::*\nslow a::t*\n";
+        let rules = "# a comment\n[p::cluster]\nslow *\n\nquick a::*\nslow a::t*\nlong b*\n";
         assert_eq!(selected(rules, Tier::Quick).unwrap(), ["a::one a::two b::one", "a::one"]);
-        assert_eq!(selected(rules, Tier::Slow).unwrap(), ["", "a::two b::one"]);
+        assert_eq!(selected(rules, Tier::Slow).unwrap(), ["", "a::two"]);
+        assert_eq!(selected(rules, Tier::Long).unwrap(), ["", "b::one"]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ const PACKAGES: &[&str] = &["sdk", "deploy", "tests/packages/lib.sh"];
 const SEEDS: u64 = 200;
 const SEEDS_IN_A_BLOCK: u64 = 25;
 
-/// Tests of the slow tier, with more seeds: a name, the setting, and the modules in `tests/sim/tests`.
+/// Random tests, with more seeds: a name, the setting, and the modules in `tests/sim/tests`.
 const SEARCHES: [(&str, &str, &str); 5] = [
     (
         "transactions",
@@ -134,7 +134,14 @@ fn git_hash(root: &Path, kind: &str, text: &str) -> Result<String> {
 
 /// All checks. Those that find faults on the quick build come first, because a fix outdates the rest.
 pub(super) fn all() -> Result<Vec<Check>> {
-    let mut checks = vec![Check::new("slow", 35, "cargo xtask test --slow").on(SOURCES)];
+    let mut checks = vec![
+        Check::new("slow", 30, "cargo xtask test --slow").on(SOURCES),
+        Check::new("long", 20, "cargo xtask test --long").on(PRODUCT).on(&[
+            "tests",
+            "jepsen",
+            ":!tests/verified.txt",
+        ]),
+    ];
     checks.extend(seeds());
     checks.extend(searches());
     checks.extend(compatibility()?);
@@ -162,9 +169,7 @@ fn searches() -> impl Iterator<Item = Check> {
             check.on(&[&format!("tests/sim/tests/{}*", module.replace("::", "/"))])
         })
     });
-    let ignored = Check::new("search/ignored", 5, "cargo test --workspace --test sim -- --ignored")
-        .on(&["tests/sim"]);
-    let simulated = repeated.into_iter().chain([ignored]).map(|check| check.on(SIMULATION));
+    let simulated = repeated.into_iter().map(|check| check.on(SIMULATION));
     let real = [
         Check::new(
             "search/races",

@@ -156,7 +156,6 @@ fn a_region_that_is_cut_off_reads_the_old_rows_of_160_ranges() {
 }
 
 #[test]
-#[ignore = "takes most of a minute"]
 fn a_region_that_is_cut_off_reads_the_old_rows_of_1000_ranges() {
     read_all_in_a_cut(2, 1_000);
 }
@@ -437,7 +436,6 @@ fn histories_with_idle_ranges_wrong_clocks_and_lagging_lanes_pass_their_checks()
 }
 
 #[test]
-#[ignore = "takes minutes"]
 fn more_histories_with_idle_ranges_pass_their_checks() {
     (2..14).for_each(check_histories);
 }
