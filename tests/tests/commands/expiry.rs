@@ -87,9 +87,31 @@ async fn a_script_sees_an_expiry_only_in_json_or_on_request() -> Result<()> {
             ensure!(shown == "a\t1\t(expires in 6 days)\nb\t2\n", "{shown}");
         }
         // One request holds 128 keys.
-        let (out, err) = cli.exits(1, &format!("get {}missing", "b ".repeat(128))).await?;
-        ensure!(out == "b\t2\n".repeat(128), "{out}");
-        ensure!(err.contains("one by one") && err.contains("not found: missing"), "{err}");
+        for level in ["strict", "sequential", "causal"] {
+            let get = format!("get {}missing --level {level}", "b ".repeat(128));
+            let (out, err) = cli.exits(1, &get).await?;
+            ensure!(out == "b\t2\n".repeat(128), "{out}");
+            ensure!(err.contains("not found: missing"), "{err}");
+            ensure!(err.contains("one by one") == (level == "causal"), "{level}: {err}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_get_of_many_keys_shows_no_half_of_a_transaction() -> Result<()> {
+    with_node("get-many", async |cli, _| {
+        let transfer = "txn --in default --add from=-1 --add to=1";
+        cli.ok(transfer).await?;
+        cli.ok("put zero 0").await?;
+        let get = format!("get from {}to", "zero ".repeat(1000));
+        for _ in 0..10 {
+            let (rows, _) = tokio::try_join!(cli.ok(&get), cli.ok(transfer))?;
+            let values = rows.lines().filter_map(|row| row.split_once('\t')?.1.parse().ok());
+            let values: Vec<i64> = values.collect();
+            ensure!(values.len() == 1002 && values.iter().sum::<i64>() == 0, "{rows}");
+        }
         Ok(())
     })
     .await

@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt, stream};
-use latitude_client::{Answer, Expiry, Held, KeyState, Keyspace, Reason, TypedValue, Value};
-use latitude_types::Timestamp;
+use latitude_client::{
+    Answer, Expiry, Held, KeyState, Keyspace, Reason, ReceiptDetail, TypedValue, Value, View,
+};
+use latitude_rpc::KEYS_MAX;
+use latitude_types::{Error, Level, Timestamp};
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -27,8 +30,8 @@ With one key, prints the value and a newline; --raw and --out give the exact byt
 `key<TAB>value` lines, and escapes backslashes, tabs, newlines and invalid UTF-8. If a key does not exist, prints no \
 value for it and exits with 1.
 
-At strict and sequential, up to 128 keys are read at one moment. More keys, or values that exceed one reply, are \
-read one by one, with a note on stderr.
+At strict and sequential, all keys are read at one moment. At causal and eventual, more than 128 keys, or values \
+that exceed one reply, are read one by one, with a note on stderr.
 
 A terminal also shows the remaining time of a key that expires. JSON has it in `expires_at` and `ttl_ms`.
 
@@ -161,20 +164,30 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// Reads all keys in one request. Returns `None`, after a note, if they must be read one by one: the keys or
-/// their values exceed a request's limits.
+/// Reads all keys together. Returns `None`, after a note, if they must be read one by one: they exceed a request's
+/// limits, and the level has no moments.
 async fn at_one_moment(
     keyspace: &Keyspace,
     keys: &[Bytes],
     args: &GetArgs,
     output: &mut Output<'_>,
 ) -> Result<Option<Vec<Answer<KeyState>>>, Failure> {
+    let needs_level =
+        || Failure::Usage("--changed needs --level strict or --level sequential".to_string());
     let mut answer = match keyspace.get_states(keys).await {
         Ok(answer) => answer,
-        Err(error) if error.reason == Reason::BatchTooLarge && !args.changed => {
-            let why = error.message;
-            output.note(&format!("the keys are read one by one, not at one moment: {why}"))?;
-            return Ok(None);
+        Err(error) if error.reason == Reason::BatchTooLarge => {
+            let level = Box::pin(level_given(keyspace, &keys[0])).await?;
+            if !level.writes_through_log() {
+                if args.changed {
+                    return Err(needs_level());
+                }
+                let why = error.message;
+                output.note(&format!("the keys are read one by one: {why}"))?;
+                return Ok(None);
+            }
+            let handle = keyspace.clone().with_level(level);
+            Box::pin(handle.read(|view| in_parts(view, keyspace, keys))).await?
         }
         Err(error) => return Err(error.into()),
     };
@@ -182,10 +195,42 @@ async fn at_one_moment(
     let lacks_change =
         |state: &KeyState| state.held.version.is_some() && state.changed == Timestamp::ZERO;
     if args.changed && states.iter().any(lacks_change) {
-        let message = "--changed needs --level strict or --level sequential".to_string();
-        return Err(Failure::Usage(message));
+        return Err(needs_level());
     }
     Ok(Some(states.into_iter().map(|state| answer.clone().map(|_| state)).collect()))
+}
+
+/// The level at which a node serves a read. It depends on the keyspace's default and on `--accept`.
+async fn level_given(keyspace: &Keyspace, key: &Bytes) -> Result<Level, Error> {
+    let handle = keyspace.clone().with_receipt(ReceiptDetail::Full);
+    let receipt = handle.get_state(key).await?.receipt;
+    Ok(receipt.and_then(|receipt| receipt.level_given).unwrap_or(Level::Strict))
+}
+
+/// Reads keys in requests that each fit one reply. The answer has the receipt of the last request.
+async fn in_parts(
+    view: View,
+    keyspace: &Keyspace,
+    keys: &[Bytes],
+) -> Result<Answer<Vec<KeyState>>, Error> {
+    let (mut states, mut part_len) = (Vec::new(), KEYS_MAX);
+    loop {
+        let rest = &keys[states.len()..];
+        let part = &rest[..part_len.min(rest.len())];
+        match view.get_states(keyspace, part).await {
+            Ok(mut answer) => {
+                states.append(&mut answer.value);
+                if states.len() == keys.len() {
+                    return Ok(answer.map(|_| states));
+                }
+                part_len = KEYS_MAX.min(2 * part_len);
+            }
+            Err(error) if error.reason == Reason::BatchTooLarge && part.len() > 1 => {
+                part_len = part.len() / 2;
+            }
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Writes the exact bytes of a value to a file or to stdout. If the key does not exist, the file is

@@ -8,13 +8,14 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::Tx;
+use super::{Reading, Tx};
 use crate::api::client::Client;
 use crate::api::keyspace::Keyspace;
 use crate::api::moment::Moment;
 use crate::api::scan::Scan;
 use crate::api::trace::{FunctionTrace, OTHER_ERROR};
-use crate::model::entry::Entry;
+use crate::model::answer::Answer;
+use crate::model::entry::{Entry, KeyState};
 use crate::model::typed::TypedValue;
 
 /// All keyspaces at one moment, for one run of the function of [`Client::read`].
@@ -137,6 +138,17 @@ impl View {
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<Vec<TypedValue>> {
         self.0.get_many(keyspace, keys).await
+    }
+
+    /// Like [`Keyspace::get_states`]: one request for up to 128 keys, with their versions and expiries.
+    pub async fn get_states(
+        &self,
+        keyspace: &Keyspace,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answer<Vec<KeyState>>> {
+        let _reading = Reading::begin(&self.0.buffer)?;
+        self.0.handle.client().check_same_cluster(keyspace.client()).await?;
+        self.0.reader(keyspace).get_states(keys).await
     }
 
     /// Reads all keys of a scan without a filter, or the first ones up to its [limit](Scan::limit). It fails beyond
