@@ -50,7 +50,7 @@ Formats, with one row per line as `latitude export` writes them:
 
 For the files of other programs, --key-column and --value select table columns or JSON fields. Without --value, the \
 whole row is stored as a JSON object, or as the fields of a map. With these flags, with --object, and in any CSV file, a duplicate \
-of one of the first three million keys is an error. With --key-column, or with the columns Key and Value, a .tsv file is read as a table with a header. \
+key is an error. With --key-column, or with the columns Key and Value, a .tsv file is read as a table with a header. \
 Windows and Mac line endings, byte-order marks and UTF-16 with such a mark are accepted, and blank lines are skipped.
 
 The syntax of a value, in JSON or in a cell, depends on the keyspace's type:

@@ -19,9 +19,6 @@ use super::{
 use crate::message::excerpt;
 use crate::text::parse_date;
 
-/// The number of keys that are remembered to detect duplicates. They take about 70 MB.
-const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
-
 /// The layout of a file, as given by the user.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
@@ -364,8 +361,8 @@ fn has_one_row_per_line(head: &[u8], is_all: bool, line_end: u8) -> Option<bool>
     Some(text[..end.unwrap_or(text.len())].trim_ascii() != b"{")
 }
 
-/// The line number of each key, by its 64-bit hash. With four million keys, one file in two million has a
-/// collision, which rejects a valid row.
+/// The line number of each key, by its 64-bit hash. A collision rejects a valid row: with 100 million keys, in one
+/// import of 3,700. Each import has other hashes.
 #[derive(Debug, Default)]
 struct SeenKeys {
     lines: HashMap<u64, u64>,
@@ -378,9 +375,7 @@ impl SeenKeys {
         if let Some(first) = self.lines.get(&hash) {
             return Err(RowError::DuplicateKey { key: excerpt(key), first: *first });
         }
-        if self.lines.len() < KEYS_REMEMBERED {
-            self.lines.insert(hash, line);
-        }
+        self.lines.insert(hash, line);
         Ok(())
     }
 }
@@ -578,6 +573,14 @@ mod tests {
             assert!(parser.read(&pieces.next().await.unwrap().unwrap()).unwrap().is_some());
             assert_eq!(parser.warning(), warning, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_duplicate_is_found_after_millions_of_keys() {
+        let lines = (0..3_700_000).map(|line| (line, line)).collect();
+        let mut seen = SeenKeys { lines, hash: RandomState::new() };
+        assert!(seen.check(b"late", 3_700_000).is_ok());
+        assert!(seen.check(b"late", 3_700_001).is_err());
     }
 
     #[tokio::test]
