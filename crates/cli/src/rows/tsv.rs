@@ -16,13 +16,27 @@ pub(super) fn write(key: &[u8], value: &[u8], expiry: Option<&str>, to: &mut Vec
     let is_misread = key.starts_with(MARK) || are_names([&*key, &*value].into_iter());
     let (escaped, plain) = key.split_at(if is_misread { key.ceil_char_boundary(1) } else { 0 });
     escaped.bytes().for_each(|byte| to.extend(format!("\\x{byte:02x}").bytes()));
-    to.extend_from_slice(plain.as_bytes());
+    write_cell(plain, to);
     to.push(b'\t');
-    to.extend_from_slice(value.as_bytes());
+    write_cell(&value, to);
     if let Some(expiry) = expiry {
         to.extend_from_slice(format!("\t{EXPIRES_AT}={expiry}").as_bytes());
     }
     to.push(b'\n');
+}
+
+/// Appends a cell, and escapes the character that would start a formula. A spreadsheet removes quotes first, and some
+/// skip spaces. A number stays a number.
+fn write_cell(cell: &str, to: &mut Vec<u8>) {
+    let text = cell.trim_start_matches([' ', '"']);
+    match text.as_bytes() {
+        [sign @ (b'=' | b'+' | b'-' | b'@'), rest @ ..] if text.parse::<f64>().is_err() => {
+            to.extend_from_slice(&cell.as_bytes()[..cell.len() - text.len()]);
+            to.extend(format!("\\x{sign:02x}").bytes());
+            to.extend_from_slice(rest);
+        }
+        _ => to.extend_from_slice(cell.as_bytes()),
+    }
 }
 
 pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<Cells, RowError> {
@@ -159,6 +173,24 @@ mod tests {
         assert_eq!(row, b"\\xef\\xbb\\xbfb\tv\n");
         let (key, ..) = read(row.trim_ascii_end(), ValueType::Register).unwrap();
         assert_eq!(key, "\u{feff}b");
+    }
+
+    #[test]
+    fn a_formula_is_escaped_and_a_number_is_not() {
+        for (cell, written) in [
+            ("=1+2", r"\x3d1+2"),
+            (" @a", r" \x40a"),
+            ("\"+a\"", r#""\x2ba""#),
+            ("-1+2", r"\x2d1+2"),
+            ("-1.5", "-1.5"),
+            ("a=1", "a=1"),
+        ] {
+            let mut line = Vec::new();
+            write(cell.as_bytes(), cell.as_bytes(), None, &mut line);
+            assert_eq!(line, format!("{written}\t{written}\n").into_bytes());
+            let row = (Bytes::from(cell), Value::Register(Bytes::from(cell)), None);
+            assert_eq!(read(line.trim_ascii_end(), ValueType::Register), Ok(row));
+        }
     }
 
     #[test]
