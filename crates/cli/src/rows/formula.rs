@@ -67,6 +67,14 @@ pub(super) fn restore(line: &[u8], ends_in_cr: bool, cells: &mut [&[u8]]) -> boo
     has_changed
 }
 
+/// Whether a row without escapes has quotes around its key that `export` would not write.
+pub(super) fn is_foreign(line: &[u8], key: &[u8]) -> bool {
+    line.starts_with(b"\"")
+        && !needs_quotes(key)
+        && !key.starts_with("\u{feff}".as_bytes())
+        && !key.trim_ascii().is_empty()
+}
+
 fn escape(cell: &[u8], in_marked_row: bool) -> Cow<'_, [u8]> {
     if in_marked_row && needs_escape(cell) { [b"'", cell].concat().into() } else { cell.into() }
 }

@@ -392,8 +392,13 @@ impl Table {
             return Err(RowError::RepeatedHeader);
         }
         if self.is_export && !self.keeps_apostrophes {
-            if formula::restore(line, ends_in_cr, &mut cells) && !self.has_unquoted_row {
-                warning = Some(RowWarning::Apostrophe);
+            let had_escapes = formula::restore(line, ends_in_cr, &mut cells);
+            if !self.has_unquoted_row {
+                if had_escapes {
+                    warning = Some(RowWarning::Apostrophe);
+                } else {
+                    self.keeps_apostrophes = formula::is_foreign(line, cells[0]);
+                }
             }
             self.has_unquoted_row |= !line.starts_with(b"\"");
         }
