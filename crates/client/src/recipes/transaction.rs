@@ -5,7 +5,7 @@
 //! that nothing was written.
 //!
 //! The first run reads keys without a round, so their values may be stale. Nothing leaves that run until a commit has
-//! checked them: no result, no error, and no write of a nested transaction.
+//! checked them: no result, no error, no panic, and no write of a nested transaction.
 //!
 //! After a conflict, a function without writes runs at one [`Moment`]. If all replies are exact, they show one range
 //! at one log position, and the transaction needs no commit. The run abandons the moment when it reads a key that its
@@ -15,10 +15,12 @@ mod read;
 mod scan;
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::try_join_all;
 use latitude_rpc::ITEMS_MAX;
 use latitude_types::{Error, Level, Outcome, Reason, Result};
@@ -121,9 +123,11 @@ impl Client {
     /// Runs a function as one strictly serializable transaction, and returns its result.
     ///
     /// If another client changes a key that the function has read or a span that it has scanned, the function runs
-    /// again, until the timeout. Its first run may also read stale values. So it must have no other effects, and must
-    /// not panic if a value is old or two reads disagree. It never runs again after an unknown outcome. If it fails,
-    /// nothing is written.
+    /// again, until the timeout. Its first run may also read stale values. So it must have no other effects. It never
+    /// runs again after an unknown outcome. If it fails, nothing is written.
+    ///
+    /// An error or a panic reaches the caller only if the run's reads were current. The panic hook still sees every
+    /// panic, and `panic = "abort"` ends the process.
     ///
     /// A transaction inside the function commits separately, and cannot write a key that the function has read.
     /// After its writes, a conflict is an error instead of another run, unless it is
@@ -196,21 +200,26 @@ impl Keyspace {
             let tx = Tx::new(handle, moment.clone());
             tx.buffer.lock().may_be_stale = conflicts == 0;
             let run = trace.next_run();
-            let result = tx.enclose(function(tx.clone())).instrument(run.clone()).await;
+            // A stale value can cause a panic, which is therefore checked like an error.
+            let running = AssertUnwindSafe(tx.enclose(function(tx.clone()))).catch_unwind();
+            let result = running.instrument(run.clone()).await;
             let buffer = tx.close().await;
-            if result.is_ok() {
+            let has_succeeded = matches!(result, Ok(Ok(_)));
+            if has_succeeded {
                 buffer.check_finished()?;
             }
             let only_reads = buffer.writes.is_empty();
             if only_reads && moment.as_ref().is_some_and(|moment| !moment.is_lost()) {
-                return Ok(result);
+                return Ok(result.unwrap_or_else(|panic| resume_unwind(panic)));
             }
             let handle = &handle.clone().naming_call(!buffer.has_reused_read);
-            let changed = match result.is_ok() {
+            let changed = match has_succeeded {
                 true => buffer.commit(handle, &enclosing).instrument(run).await?,
                 false => buffer.validate(handle).instrument(run).await?,
             };
-            let Some(changed) = changed else { return Ok(result) };
+            let Some(changed) = changed else {
+                return Ok(result.unwrap_or_else(|panic| resume_unwind(panic)));
+            };
             buffer.check_repeatable(&changed)?;
             if !self.client().pause_after(conflicts, Duration::ZERO, deadline).await {
                 let advice = match only_reads {

@@ -1,8 +1,10 @@
 //! The first run of a function reads without a round, and nothing stale leaves it.
 
 use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use latitude_client::{Error, Keyspace, Tx};
 use latitude_rpc::pb::peer::Class;
 use latitude_sim::workload::KEYSPACE;
@@ -103,6 +105,25 @@ fn a_function_without_writes_passes_on_no_stale_result_or_error() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn only_a_panic_with_current_values_reaches_the_caller() {
+    between_regions(3, async |script, near, leader| {
+        overtake(script, near, leader).await?;
+        let keyspace = &script.strict();
+        let function = |tx: Tx| async move {
+            match tx.get(keyspace, "a").await? {
+                // Unlike `panic!`, this skips the simulation's panic hook.
+                Some(value) => resume_unwind(Box::new(value)),
+                None => Ok(()),
+            }
+        };
+        let ended = AssertUnwindSafe(keyspace.transaction(function)).catch_unwind().await;
+        let value = ended.err().and_then(|panic| panic.downcast::<Bytes>().ok());
+        ensure!(value.is_some_and(|value| *value == "new"));
+        Ok(())
+    });
 }
 
 #[test]
