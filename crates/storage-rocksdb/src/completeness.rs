@@ -17,16 +17,25 @@ use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
 use crate::excision::convert_opening;
-use crate::journal::{Position, Segment, Segments, replay};
+use crate::journal::{self, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
 
-/// Checks that no file of the store is missing. Returns the marker's value, or `None` if the marker is damaged.
-pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u64>> {
+/// A store that has all its files.
+pub(crate) struct Checked {
+    /// The marker's value, or `None` if the marker is damaged.
+    pub(crate) synced: Option<u64>,
+    /// The segment with the checkpoint, if a replay ends at damage after which salvage finds more writes.
+    pub(crate) salvageable_from: Option<u64>,
+}
+
+/// Checks that no file of the store is missing.
+pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Checked> {
     require(&directory.path().join(Marker::NAME))?;
     let (_, synced) = Marker::open(directory.path()).map_err(|error| {
         io_error(&directory.path().join(Marker::NAME), "cannot be read", &error)
     })?;
+    let mut checked = Checked { synced, salvageable_from: None };
     let (database, journal) = (directory.database(), directory.journal());
     let segments = if journal.exists() { Segment::list(&journal)? } else { Segments::default() };
     let has_records =
@@ -38,7 +47,7 @@ pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u
         DB::list_cf(&options.database(), &database).is_ok_and(|all| all.len() > Column::ALL.len())
     };
     if is_new && !has_all_families() {
-        return Ok(synced);
+        return Ok(checked);
     }
 
     require(&database.join("CURRENT"))?;
@@ -47,7 +56,7 @@ pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u
     let opened = DB::open_cf_descriptors_read_only(&options.database(), &database, families, false);
     let db = match opened {
         Ok(db) => db,
-        Err(error) if database::is_wal_incomplete(&error) && !has_records => return Ok(synced),
+        Err(error) if database::is_wal_incomplete(&error) && !has_records => return Ok(checked),
         Err(error) => return Err(convert_opening(&database, &error)),
     };
     // RocksDB opens most tables only when it first reads them.
@@ -57,28 +66,34 @@ pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u
     match checkpoint::newest(&db)? {
         Some(checkpoint) => {
             require(&journal)?;
-            if let Some(number) = missing_segment(&db, &segments, checkpoint, synced, options)? {
+            let (end, missing) = dry_replay(&db, &segments, checkpoint, synced, options)?;
+            if let Some(number) = missing {
                 require(&Segment::new(&journal, number).path)?;
+            }
+            if synced > Some(end.sequence) {
+                let found =
+                    |_: &Batch| checked.salvageable_from = Some(checkpoint.location.segment);
+                journal::salvage(&segments, end, synced, options.segment_bytes, found);
             }
         }
         None if has_records => return Err(refusal(&database, "older than the journal")),
         // The store is new, or has format 1.
         None => {}
     }
-    Ok(synced)
+    Ok(checked)
 }
 
-/// The number of a segment that the store needs and lacks.
-fn missing_segment(
+/// Returns the end of a replay, and the number of a segment that the store needs and lacks.
+fn dry_replay(
     db: &DB,
     segments: &Segments,
     checkpoint: Position,
     synced: Option<u64>,
     options: &Options,
-) -> Result<Option<u64>> {
+) -> Result<(Position, Option<u64>)> {
     let is_missing = |number: &u64| !segments.contains_key(number);
     if checkpoint.location.offset > 0 && is_missing(&checkpoint.location.segment) {
-        return Ok(Some(checkpoint.location.segment));
+        return Ok((checkpoint, Some(checkpoint.location.segment)));
     }
     // Rows that point to a missing segment. That is harmless if the journal deletes or overwrites them.
     let mut dangling = BTreeMap::new();
@@ -96,9 +111,9 @@ fn missing_segment(
     })?;
     if synced > Some(end.sequence) {
         let next = end.location.segment + u64::from(end.location.offset >= options.segment_bytes);
-        return Ok(Some(next).filter(is_missing));
+        return Ok((end, Some(next).filter(is_missing)));
     }
-    Ok(dangling.into_values().min())
+    Ok((end, dangling.into_values().min()))
 }
 
 /// Removes the rows that a batch overwrites or deletes.

@@ -15,6 +15,7 @@ use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan, Tier};
 use rocksdb::{DB, ErrorKind, properties};
 
 use crate::checkpoint::{self, Gate};
+use crate::completeness::{self, Checked};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
 use crate::excision::convert_opening;
@@ -23,7 +24,7 @@ use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::reserve::Reserve;
 use crate::store::Store;
-use crate::{Options, completeness};
+use crate::{Copies, Options};
 
 /// The pause between attempts at a stalled write.
 const STALLED_PAUSE: Duration = Duration::from_millis(5);
@@ -37,9 +38,13 @@ pub(crate) struct Opened {
 }
 
 pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
-    let synced = completeness::check(&directory, options)?;
+    let Checked { synced, salvageable_from } = completeness::check(&directory, options)?;
     let reserve = Arc::new(Reserve::open(directory.path(), options.reserve_files)?);
     reserve.release_for_start();
+    if let Some(segment) = salvageable_from {
+        // The new checkpoint lies past the writes after the damage, so the collector will retire their segments.
+        Copies::of(directory.path()).add_before_replay(segment)?;
+    }
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
     // Evict the blocks of files that were compacted away, or the cache would fill up even with little data.

@@ -62,7 +62,7 @@ impl SalvagedStore {
         let (options, mut problems) = (Options::default(), Vec::new());
         let copies = Copies::of(path);
         if !copies.list().is_empty() {
-            problems.push(format!("a damaged table was removed, so whole ranges may be missing: also salvage the stores in {}", copies.path().display()));
+            problems.push(format!("the store has dropped damaged data, so whole ranges or recent writes may be missing: also salvage the stores in {}", copies.path().display()));
         }
         let database = path.join(directory::DATABASE);
         let (db, rebuilt) = match open_whole(&database, &options) {

@@ -1,13 +1,13 @@
-//! Keeps the state of a store from before the repair of a table. It may be the last copy of a range.
+//! Keeps the state of a store from before the repair of a table, or the replay of a damaged journal. It may be the last copy of a range.
 //!
 //! ```text
 //!   damaged/
 //!   ├── KEEP        from the release 2ac5bc2b: as KEEP in every copy
 //!   ├── new/        a copy that is being made or deleted, or the remains of a crash
 //!   ├── rewritten/  the copy from before a rewrite, until the node runs again
-//!   └── 1/          the copy from before a removal: db/, journal/ and SYNCED as in a store, mostly hard links
+//!   └── 1/          the copy from before a removal or a replay: db/, journal/ and SYNCED as in a store, mostly hard links
 //!       ├── LOST    the column and the span of the table, until the replicas in it are disabled
-//!       ├── RANGES  the ranges that have lost rows; 2ac5bc2b did not write it
+//!       ├── RANGES  the ranges that have lost rows; absent after a replay, and 2ac5bc2b did not write it
 //!       └── KEEP    only an operator deletes this copy; optional
 //! ```
 
@@ -34,7 +34,7 @@ const REWRITTEN: &str = "rewritten";
 /// A disk that damages more tables than this before their rebuilds end must be replaced.
 const COPIES_MAX: u32 = 4;
 
-/// A copy from before the removal of a table.
+/// A copy from before the removal of a table, or the replay of a damaged journal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreCopy {
     /// Its directory.
@@ -83,7 +83,7 @@ impl Copies {
         Ok(())
     }
 
-    /// The copies from before removals.
+    /// The copies from before removals and replays.
     pub fn list(&self) -> Vec<StoreCopy> {
         let has_mark = |directory: &Path| directory.join(KEEP).try_exists().unwrap_or(true);
         let describe = |path: PathBuf| StoreCopy {
@@ -127,6 +127,29 @@ impl Copies {
         if slot.exists() { Ok(()) } else { self.create(&slot, segment, &[]) }
     }
 
+    /// Adds the copy for the replay of a damaged journal. The whole store is then quarantined, so only an operator deletes it.
+    pub(crate) fn add_before_replay(&self, segment: u64) -> Result<()> {
+        // The store has synced nothing since a copy with the same marker was made.
+        let synced = Marker::read(&self.store);
+        if let Some(slot) =
+            self.slots().find(|slot| synced.is_some() && Marker::read(slot) == synced)
+        {
+            return keep(&slot);
+        }
+        let added =
+            self.free_slot().and_then(|slot| self.create(&slot, segment, &[(KEEP, Vec::new())]));
+        added.map_err(|error| {
+            // A partial copy would keep the disk full.
+            let _ = remove_if_present(&self.path.join(NEW));
+            let message = format!(
+                "the journal is damaged, and a start without a copy of the store would destroy the writes after the \
+                 damage: {}. Make room for the copy, or run `latitude salvage` and replace the store",
+                error.message
+            );
+            Error::new(error.kind, message)
+        })
+    }
+
     /// Adds the copy for a removal.
     pub(super) fn add(
         &self,
@@ -142,16 +165,19 @@ impl Copies {
         if let Some(slot) = self.slots().find(is_same) {
             return if is_kept { keep(&slot) } else { Ok(()) };
         }
-        let slot = self.slots().find(|slot| !slot.exists()).ok_or_else(|| {
+        let mut files = vec![(LOST, lost), (RANGES, encode_ranges(ranges))];
+        files.extend(is_kept.then(|| (KEEP, Vec::new())));
+        self.create(&self.free_slot()?, segment, &files)
+    }
+
+    fn free_slot(&self) -> Result<PathBuf> {
+        self.slots().find(|slot| !slot.exists()).ok_or_else(|| {
             let path = self.path.display();
             Error::new(
                 Kind::Corrupt,
                 format!("{path} already has {COPIES_MAX} copies: replace the disk"),
             )
-        })?;
-        let mut files = vec![(LOST, lost), (RANGES, encode_ranges(ranges))];
-        files.extend(is_kept.then(|| (KEEP, Vec::new())));
-        self.create(&slot, segment, &files)
+        })
     }
 
     /// Creates a copy with further files, atomically and durably. `segment` is the journal's segment with the checkpoint.

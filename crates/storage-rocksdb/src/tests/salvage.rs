@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::files;
-use crate::{Options, RocksEngine, SalvagedStore};
+use crate::{Copies, Options, RocksEngine, SalvagedStore};
 
 fn key(number: usize) -> Vec<u8> {
     format!("key{number:05}").into_bytes()
@@ -93,6 +93,44 @@ fn a_flipped_bit_anywhere_in_a_record_loses_only_that_record() {
         flip(&store, "journal", 8, distance);
         let (missing, problems) = salvage(&store, Column::Base, 15);
         assert!(missing == [8] && problems > 0, "{distance}: {missing:?}");
+    }
+}
+
+#[test]
+fn a_start_on_a_damaged_journal_keeps_one_copy_with_the_later_writes() {
+    let store = crashed(Column::Base, 5, 10);
+    flip(&store, "journal", 8, 0);
+    let open = || RocksEngine::open(store.path(), &Options::default());
+
+    // A file in place of the directory fails the copy, as a full disk does.
+    let copies = Copies::of(store.path());
+    fs::write(copies.path(), "").unwrap();
+    let error = open().err().unwrap();
+    assert!(error.message.contains("latitude salvage"), "{error}");
+    fs::remove_file(copies.path()).unwrap();
+    assert_eq!(salvage(&store, Column::Base, 15), (vec![8], 1));
+
+    for _ in 0..3 {
+        assert!(open().unwrap().damage().is_some());
+    }
+    copies.prune(|_| true).unwrap();
+    let kept = copies.list();
+    assert_eq!(kept.len(), 1);
+    assert_eq!(salvage(&files::copied(&kept[0].path), Column::Base, 15), (vec![8], 1));
+}
+
+#[test]
+fn a_start_keeps_no_copy_of_a_torn_tail_or_a_damaged_last_record() {
+    for is_synced in [false, true] {
+        let store = crashed(Column::Base, 5, 10);
+        flip(&store, "journal", if is_synced { 14 } else { 8 }, 0);
+        if !is_synced {
+            let earlier = crashed(Column::Base, 5, 3);
+            fs::copy(earlier.path().join("SYNCED"), store.path().join("SYNCED")).unwrap();
+        }
+        let engine = RocksEngine::open(store.path(), &Options::default()).unwrap();
+        assert_eq!(engine.damage().is_some(), is_synced);
+        assert!(!Copies::of(store.path()).path().exists());
     }
 }
 
