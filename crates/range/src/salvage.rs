@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use latitude_types::KeySpan;
+use latitude_types::{KeySpan, OperationId};
 
+use crate::decision::Decision;
 use crate::range::Range;
 use crate::record::Record;
 use crate::result::ApplyError;
@@ -12,16 +13,21 @@ use crate::span_set::pieces;
 use crate::staged::Staged;
 use crate::step::{Outcome, Vote};
 
-/// Applies each transaction of which these ranges have all yes votes, or a commit. Their bases then differ from their
-/// logs. Returns a record for each transaction that has writes here, and whose outcome they do not know.
+/// Applies each transaction of which these ranges have all yes votes or a commit, or that has a decision. Their bases then
+/// differ from their logs. Returns a record for each transaction that has writes here, and whose outcome they do not know.
 pub fn settle_outside_log(
     ranges: &[Range],
+    decisions: &[(OperationId, Decision)],
     staged: &mut Staged<'_>,
 ) -> Result<Vec<Arc<Record>>, ApplyError> {
     let mut unknown = BTreeMap::new();
     for range in ranges {
         for record in range.locks().records().filter(|record| !record.writes.is_empty()) {
-            match Outcome::decide(votes(ranges, record)) {
+            let decided = decisions
+                .iter()
+                .find(|(id, decision)| *id == record.id && decision.ends(record))
+                .map(|(_, decision)| Outcome::Committed(decision.version));
+            match decided.or_else(|| Outcome::decide(votes(ranges, record))) {
                 Some(Outcome::Committed(version)) => {
                     let mut commit_ts = range.last_commit_ts();
                     commit_ts.time = commit_ts.time.max(version.time);

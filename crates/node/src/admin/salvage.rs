@@ -176,8 +176,13 @@ fn settle(
             Err(_) => {}
         }
     }
+    // `fold_deltas` reports the deltas that cannot be read.
+    let rows = view.scan(Column::Stream, key::stream::everything().scan()).flatten();
+    let deltas = rows.filter_map(|(_, row)| Delta::decode(&row).ok());
+    let decisions: Vec<_> =
+        deltas.filter_map(|delta| Some((delta.id, delta.decision()?))).collect();
     let mut staged = Staged::new(view);
-    match settle_outside_log(&ranges, &mut staged) {
+    match settle_outside_log(&ranges, &decisions, &mut staged) {
         Ok(unknown) => problems.extend(unknown.iter().map(|record| describe_unknown(record))),
         Err(error) => problems.push(format!("open transactions may be partly applied: {error}")),
     }

@@ -14,8 +14,8 @@ mod updates;
 mod walks;
 
 use latitude_range::{
-    Abort, Content, Op, Operation, Outcome, Precondition, RECORD_BYTES_MAX, RECORDS_MAX, Refusal,
-    Staged, ValueType, Vote, WriteResult, settle_outside_log,
+    Abort, Content, Decision, Op, Operation, Outcome, Precondition, RECORD_BYTES_MAX, RECORDS_MAX,
+    Refusal, Staged, ValueType, Vote, WriteResult, settle_outside_log,
 };
 use latitude_storage::Engine;
 
@@ -276,12 +276,30 @@ fn salvage_applies_a_transaction_with_all_votes_or_a_commit_and_names_an_undecid
     for step in [aborted.prepare("c"), aborted.ask("x"), open.prepare("d")] {
         store.send(step).unwrap();
     }
-    let alone = settle_outside_log(&store.ranges[..1], &mut Staged::new(&store.engine));
+    let alone = settle_outside_log(&store.ranges[..1], &[], &mut Staged::new(&store.engine));
     assert_eq!(alone.unwrap().len(), 3, "the other range's votes are missing");
     let mut staged = Staged::new(&store.engine);
-    let unknown = settle_outside_log(&store.ranges, &mut staged).unwrap();
+    let unknown = settle_outside_log(&store.ranges, &[], &mut staged).unwrap();
     store.engine.write(staged.into_batch()).unwrap();
     assert_eq!(unknown.iter().map(|record| record.id.sequence).collect::<Vec<_>>(), [4]);
     assert!(["a", "z", "b", "y"].iter().all(|name| store.row(name).is_some()));
     assert_eq!([store.row("c"), store.row("d")], [None, None]);
+}
+
+#[test]
+fn salvage_applies_a_transaction_with_a_decision_and_without_the_other_vote() {
+    let mut store = Store::new(ValueType::Register);
+    let txn = Txn::new(1).write("a", put("v")).write("z", put("v"));
+    let Outcome::Committed(version) = store.prepare(&txn, PARTS) else { panic!("both vote yes") };
+    let record = store.range("a").locks().records().next().unwrap();
+    let (id, fingerprint) = (record.id, record.fingerprint);
+    let decision = Decision { version, last: version.time, fingerprint };
+    let of_another = Decision { fingerprint: Some(7), ..decision };
+    for (decision, is_applied) in [(of_another, false), (decision, true)] {
+        let mut staged = Staged::new(&store.engine);
+        let unknown =
+            settle_outside_log(&store.ranges[..1], &[(id, decision)], &mut staged).unwrap();
+        store.engine.write(staged.into_batch()).unwrap();
+        assert_eq!((unknown.is_empty(), store.row("a").is_some()), (is_applied, is_applied));
+    }
 }

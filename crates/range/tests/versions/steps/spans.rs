@@ -153,7 +153,7 @@ fn a_salvage_needs_the_vote_of_a_range_with_only_a_span() {
     let txn = Txn::new(1).scanned("cm", 2).scanned("mx", 2).write("a", put("v"));
     let salvage = |store: &Store| {
         let mut staged = Staged::new(&store.engine);
-        let unknown = settle_outside_log(&store.ranges, &mut staged).unwrap();
+        let unknown = settle_outside_log(&store.ranges, &[], &mut staged).unwrap();
         (unknown.len(), staged.into_batch().is_empty())
     };
     store.send(txn.prepare("ac")).unwrap();
