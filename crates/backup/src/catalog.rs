@@ -250,6 +250,12 @@ impl Catalog {
         self.moments().rfind(|(_, _, step)| has_it(step)).map(|(moment, ..)| moment)
     }
 
+    /// The chain of the newest save that is complete.
+    pub(crate) fn newest_complete_chain(&self) -> Option<u64> {
+        let is_complete = |step: &Step| step.gaps.is_empty() && step.undecided.is_empty();
+        self.moments().rfind(|(_, _, step)| is_complete(step)).map(|(_, _, step)| step.chain)
+    }
+
     /// The keyspaces that the cluster had at a moment of this backup, and that were not saved.
     pub fn omitted(&self, moment: &Moment) -> Vec<&str> {
         let step = &self.steps[&moment.manifest];

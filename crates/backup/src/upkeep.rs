@@ -38,6 +38,8 @@ pub struct Pruned {
     pub bytes: u64,
     /// The keyspaces for which old chains were kept, because newer ones omit them.
     pub kept_for: Vec<String>,
+    /// Whether old chains were kept, because all saves of the newer ones are incomplete.
+    pub kept_complete: bool,
 }
 
 /// Deletes the chains that end more than `keep` before the newest moment. It first reads the chain of that
@@ -74,6 +76,8 @@ async fn select_old(catalog: &Catalog, keep: Duration) -> Result<(Pruned, u64, V
             kept_for.push(name.to_owned());
         }
     }
+    let complete = catalog.newest_complete_chain().filter(|chain| *chain < chains[kept].number);
+    first = complete.map_or(first, |chain| chain.min(first));
     let kept = chains.partition_point(|chain| chain.number < first);
 
     let manifests = place.list(MANIFESTS).await?;
@@ -84,7 +88,7 @@ async fn select_old(catalog: &Catalog, keep: Duration) -> Result<(Pruned, u64, V
     if !old.is_empty() {
         read_chain(catalog, newest.manifest).await?;
     }
-    Ok((Pruned { chains: kept, bytes, kept_for }, first, old))
+    Ok((Pruned { chains: kept, bytes, kept_for, kept_complete: complete.is_some() }, first, old))
 }
 
 /// Reads the data files of a chain up to a manifest. That includes dropped keyspaces, whose only other copy may be in

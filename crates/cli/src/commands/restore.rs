@@ -45,7 +45,7 @@ exist, or be empty. A user that exists stays as it is. Keys keep their expiry, a
 If the command is interrupted, run it again with the same --keyspace, --as, --at and --no-expiry. It continues where it \
 stopped. Until then, `latitude admin status` warns of the unfinished restore.
 
-It prints the reasons why a backup is incomplete. It restores the rest and exits with 1 if a counter had a sum beyond 64 \
+It restores the rest, prints the reasons and exits with 1 if the backup is incomplete, if a counter had a sum beyond 64 \
 bits, or if a keyspace was dropped before the next save and may lack its last changes.
 
 Examples:
@@ -116,9 +116,8 @@ impl Restored {
         self.errors.extend(saturated.errors(keyspace));
     }
 
-    /// The other gaps of a plan have already failed their save.
     fn exit(&self, plan: &Plan) -> Exit {
-        if self.errors.is_empty() && !plan.has_dropped() { Exit::Success } else { Exit::No }
+        if self.errors.is_empty() && plan.gaps.is_empty() { Exit::Success } else { Exit::No }
     }
 
     /// All messages about data or settings that are missing.
@@ -197,8 +196,9 @@ async fn restore_users(
         return dry_run(&plan, place, args, output).await;
     }
     let kept_users = import_users(&client.admin(), accounts).await?;
-    report(&plan, &Restored { kept_users, ..Restored::default() }, output)?;
-    Ok(Exit::Success)
+    let restored = Restored { kept_users, ..Restored::default() };
+    report(&plan, &restored, output)?;
+    Ok(restored.exit(&plan))
 }
 
 /// Reads the files of a plan, and reports what it would restore.

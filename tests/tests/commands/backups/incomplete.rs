@@ -19,8 +19,8 @@ async fn a_mistyped_keyspace_fails_a_backup_that_stays_usable() -> Result<()> {
             (1, "backup create place -k default,ordres"),
             (1, "backup verify place"),
             (0, "backup list place"),
-            (0, "restore place -k default --as copy --dry-run"),
-            (0, "restore place -k default --as copy"),
+            (1, "restore place -k default --as copy --dry-run"),
+            (1, "restore place -k default --as copy"),
         ] {
             let (_, notes) = cli.exits(code, line).await?;
             ensure!(notes.contains("incomplete: --keyspace named \"ordres\""), "{line}: {notes}");
@@ -48,6 +48,20 @@ async fn a_mistyped_keyspace_fails_a_backup_that_stays_usable() -> Result<()> {
             let saved: Value = serde_json::from_str(&follow.line().await?)?;
             ensure!(saved["incomplete"][0].is_string(), "{saved}");
         }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prune_keeps_the_last_chain_with_a_complete_save() -> Result<()> {
+    with_node("backup-last-complete", async |cli, _| {
+        run_all(cli, "put k v\nbackup create place\nbackup create place --full").await?;
+        cli.exits(1, "backup create place --full -k default,ordres").await?;
+        let (pruned, notes) = cli.exits(0, "backup prune place --keep 1ms").await?;
+        ensure!(pruned.starts_with("1 chain ") && notes.contains("incomplete"), "{pruned}{notes}");
+        cli.ok("backup create place").await?;
+        ensure!(cli.json("backup prune place --keep 1ms").await?["chains"] == 1);
         Ok(())
     })
     .await

@@ -45,7 +45,7 @@ async fn without_a_detour_a_backup_names_the_node_that_cannot_confirm_its_writes
     let unconfirmed = saved["unconfirmed_nodes"].as_array().context("the reply lists nodes")?;
     ensure!(unconfirmed.contains(&json!(eu_node)), "{saved}");
     ensure!(notes.contains("may lack recent causal") && notes.contains(&eu_node), "{notes}");
-    let (_, notes) = ap.exits(0, "restore place -k shop --as copy --dry-run").await?;
+    let (_, notes) = ap.exits(1, "restore place -k shop --as copy --dry-run").await?;
     ensure!(notes.contains("may lack recent causal") && notes.contains(&eu_node), "{notes}");
 
     wan(&fixture)?.heal_all();

@@ -64,7 +64,7 @@ async fn a_single_node_with_a_flipped_bit_gives_its_other_rows_and_can_be_recove
         let (_, notes) = cli.exits(1, "salvage store --out place").await?;
         ensure!(notes.contains("incomplete: the journal"), "{notes}");
         let (new, _new_node) = new_cluster(cli, "new").await?;
-        let (_, notes) = new.exits(0, "restore place").await?;
+        let (_, notes) = new.exits(1, "restore place").await?;
         ensure!(notes.contains("incomplete: the journal"), "{notes}");
         ensure!(new.ok("export --prefix k").await? == rows);
 
@@ -112,7 +112,7 @@ async fn a_damaged_block_is_named_by_its_keys() -> Result<()> {
         let (_, notes) = cli.exits(1, "salvage old --out place").await?;
         let mut quoted = notes.split('"').skip(1).step_by(2);
         let (after, before) = quoted.next().zip(quoted.next()).with_context(|| notes.clone())?;
-        cli.ok("restore place").await?;
+        cli.exits(1, "restore place").await?;
         let outside =
             rows.split_inclusive('\n').filter(|row| &row[..5] <= after || &row[..5] >= before);
         let expected: String = outside.collect();
@@ -139,7 +139,7 @@ async fn rows_are_saved_without_the_records_of_their_ranges() -> Result<()> {
             }
         }
         cli.exits(1, "salvage old --out place").await?;
-        cli.ok("restore place").await?;
+        cli.exits(1, "restore place").await?;
         ensure!(cli.ok("get post -k recovered-16").await? == "7\n");
         ensure!(cli.ok("get k3999").await? == "v\n");
         Ok(())

@@ -37,7 +37,7 @@ async fn an_open_transaction_is_omitted_whole_and_the_next_save_has_it() -> Resu
     ensure!(during["omitted_transactions"] == json!([id]), "{during}");
     let (target, _node) = new_cluster(&cli, "target").await?;
     let (_, notes) =
-        target.exits(0, &format!("restore place --place spread --at {}", moment(&during)?)).await?;
+        target.exits(1, &format!("restore place --place spread --at {}", moment(&during)?)).await?;
     ensure!(notes.contains(&id), "{notes}");
     let restored = rows(&target).await?;
     ensure!(restored == "a\told\nlater\t2\nx\told\nbike\told\n", "{restored}");

@@ -166,7 +166,7 @@ pub(super) async fn verify(args: VerifyArgs, output: &mut Output<'_>) -> Result<
 
 pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let catalog = catalog(&args.place, output).await?;
-    let (Pruned { chains, bytes, kept_for }, deleted) = match args.dry_run {
+    let (Pruned { chains, bytes, kept_for, kept_complete }, deleted) = match args.dry_run {
         true => (latitude_backup::preview_prune(&catalog, args.keep.0).await?, "would be deleted"),
         false => (latitude_backup::prune(&catalog, args.keep.0).await?, "deleted"),
     };
@@ -174,6 +174,10 @@ pub(super) async fn prune(args: PruneArgs, output: &mut Output<'_>) -> Result<Ex
         output.note(&format!(
             "warning: old chains stay, because the newer ones omit the keyspace {name:?}"
         ))?;
+    }
+    if kept_complete {
+        output
+            .note("warning: old chains stay, because all saves of the newer ones are incomplete")?;
     }
     match output.format() {
         Format::Text if bytes == 0 => {

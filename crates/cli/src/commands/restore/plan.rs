@@ -94,11 +94,6 @@ impl Plan {
         })
     }
 
-    /// Whether a keyspace was dropped before the next save. Unlike the other gaps, no save has reported this one.
-    pub(super) fn has_dropped(&self) -> bool {
-        self.keyspaces.iter().any(|saved| saved.dropped)
-    }
-
     /// Fails if a keyspace or a role is in the way, or if the cluster rejects a setting that the restore cannot omit. It
     /// does not change the cluster.
     pub(super) async fn check(&mut self, client: &Client, job: &Job) -> Result<(), Failure> {
