@@ -140,6 +140,21 @@ async fn a_position_file_advances_without_events() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_a_dropped_and_restored_keyspace_causes_no_warning() -> Result<()> {
+    with_node("backup-restored", async |cli, _| {
+        cli.ok("admin keyspace create orders").await?;
+        cli.ok("backup create place -k orders").await?;
+        cli.ok("admin keyspace drop orders --yes").await?;
+        cli.ok("restore place").await?;
+        let status = cli.json("admin status --wait 50s").await?;
+        ensure!(status["backups"][0]["hold_left_ms"].as_u64() > Some(0), "{status}");
+        ensure!(!status.to_string().contains("no longer kept"), "{status}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_shows_a_backup_until_it_is_forgotten() -> Result<()> {
     with_node("backup-status", async |cli, _| {
         let saved = cli.json("backup create ./nightly/").await?;

@@ -50,12 +50,14 @@ fn backups(kv: &Kv) -> Vec<v1::BackupStatus> {
         let age_ms = now.ms().saturating_sub(backup.since().ms());
         let saved =
             directory.keyspaces().filter(|keyspace| backup.keyspaces.contains(&keyspace.id));
+        let left_ms = saved.map(|keyspace| hold_left_ms(keyspace, age_ms)).min();
         v1::BackupStatus {
             place: backup.place.clone(),
             moment: backup.moment.unwrap_or_default().0,
             age_ms,
             overdue: backup.is_overdue(now),
-            hold_left_ms: saved.map(|keyspace| hold_left_ms(keyspace, age_ms)).min().unwrap_or(0),
+            // If all saved keyspaces were dropped, the backup has missed no deletion in an existing one.
+            hold_left_ms: left_ms.unwrap_or_else(|| HOLD_MAX_MS.saturating_sub(age_ms)),
         }
     };
     let expected =
