@@ -68,6 +68,21 @@ async fn prune_keeps_the_last_chain_with_a_complete_save() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn users_from_before_the_moment_are_restored_only_on_request() -> Result<()> {
+    with_node("backup-old-users", async |cli, _| {
+        run_all(cli, "admin user create ada\nbackup create place --users").await?;
+        run_all(cli, "admin user drop ada\nbackup create place").await?;
+        let (_, error) = cli.exits(2, "restore place").await?;
+        ensure!(error.contains("--no-users"), "{error}");
+        cli.ok("restore place --no-users").await?;
+        ensure!(!cli.ok("admin user list").await?.contains("ada"));
+        ensure!(cli.json("restore place --only-users").await?["users"] == 1);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_closed_pipe_hides_no_exit_code() -> Result<()> {
     with_node("backup-pipe", async |cli, _| {
         std::fs::write(cli.dir.join("rows.tsv"), "no tab\n")?;

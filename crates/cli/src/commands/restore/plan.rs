@@ -84,6 +84,11 @@ impl Plan {
         }
         let wants_users = args.keyspace.is_none() && !args.no_users;
         let users = if wants_users { catalog.users(&moment).await? } else { None };
+        if let Some((saved, _)) = users.as_ref().filter(|_| !args.only_users)
+            && *saved < moment.time
+        {
+            return Err(old_users(*saved));
+        }
         Ok(Self {
             moment,
             keyspaces,
@@ -119,6 +124,17 @@ impl Plan {
                 hint: "drop that role, or restore with --no-users".into(),
             }),
         }
+    }
+}
+
+fn old_users(saved: Timestamp) -> Failure {
+    Failure::UsageWithHint {
+        message: format!(
+            "the backup's users are from {}, before the restored moment, so they may have revoked rights",
+            date(saved.unix_ms())
+        ),
+        hint: "restore with --no-users, and then with --only-users if you accept those users"
+            .into(),
     }
 }
 
