@@ -21,7 +21,7 @@ mod terminal;
 mod text;
 
 use latitude_checker::history::Event;
-use maud::{DOCTYPE, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 pub use effect::{Effect, Outage};
 pub use faults::{Fault, Note};
@@ -70,7 +70,7 @@ pub fn render(run: &Run<'_>, events: &[Event]) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (word) ": " (run.command) }
-                style { (PreEscaped(include_str!("report/style.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("report/style.css"))) }
             }
             body {
                 header {

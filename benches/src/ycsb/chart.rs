@@ -1,6 +1,6 @@
 //! Line charts as SVG, for a page that needs no script.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 240.0;
@@ -108,7 +108,7 @@ pub(crate) fn draw(
     lines: &[Line],
     (x, y): (Scale, Scale),
     describe: impl Fn(f64, f64) -> String,
-) -> Markup {
+) -> Html {
     let across = |value| format!("{:.1}", LEFT + x.place(value) * (WIDTH - LEFT - RIGHT));
     let down = |value| TOP + (1.0 - y.place(value)) * (HEIGHT - TOP - BOTTOM);
     let path = |line: &Line| {

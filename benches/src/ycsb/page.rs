@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::about::About;
 use super::chart::{Line, Scale, draw};
@@ -45,7 +45,7 @@ fn render(about: &About, outcomes: &[Outcome]) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width";
                 title { "Latitude under YCSB" }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 h1 { "Latitude under YCSB" }
@@ -58,7 +58,7 @@ fn render(about: &About, outcomes: &[Outcome]) -> String {
     page.into_string()
 }
 
-fn summary(outcomes: &[Outcome]) -> Markup {
+fn summary(outcomes: &[Outcome]) -> Html {
     let header = ["LOAD", "OPS/S", "P50", "P99 ms", "SERVER us/op"];
     let rows = outcomes.iter().map(|outcome| {
         let [p50, _, p99, ..] = outcome.all.latency_ms;
@@ -74,7 +74,7 @@ fn summary(outcomes: &[Outcome]) -> Markup {
     table(&header, rows)
 }
 
-fn section(outcome: &Outcome) -> Markup {
+fn section(outcome: &Outcome) -> Html {
     let (header, rows) = cells(outcome);
     html! {
         section {
@@ -88,7 +88,7 @@ fn section(outcome: &Outcome) -> Markup {
     }
 }
 
-fn throughput(moments: &[Moment]) -> Markup {
+fn throughput(moments: &[Moment]) -> Html {
     let line = |name: &str, figure: &dyn Fn(&Moment) -> f64| Line {
         name: name.to_string(),
         points: moments.iter().map(|moment| (moment.at, Some(figure(moment)))).collect(),
@@ -102,7 +102,7 @@ fn throughput(moments: &[Moment]) -> Markup {
     figure("Operations per second, over time in seconds", &lines, (time(moments), most), describe)
 }
 
-fn latencies(moments: &[Moment]) -> Markup {
+fn latencies(moments: &[Moment]) -> Html {
     let line = |(at, name): (usize, &str)| Line {
         name: name.to_string(),
         points: moments
@@ -116,7 +116,7 @@ fn latencies(moments: &[Moment]) -> Markup {
     figure("Latency in milliseconds, over time in seconds", &lines, scales, describe)
 }
 
-fn percentiles(outcome: &Outcome) -> Markup {
+fn percentiles(outcome: &Outcome) -> Html {
     let [by_level, by_region] = outcome.varied();
     let lines = outcome.rows.iter().filter_map(|row| {
         let (kind, level, region) = row.class.as_ref()?;
@@ -149,7 +149,7 @@ fn figure(
     lines: &[Line],
     scales: (Scale, Scale),
     describe: impl Fn(f64, f64) -> String,
-) -> Markup {
+) -> Html {
     html! {
         figure {
             figcaption {
@@ -163,7 +163,7 @@ fn figure(
     }
 }
 
-fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Markup {
+fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Html {
     html! {
         table {
             thead { tr { @for name in header { th { (name) } } } }

@@ -12,7 +12,7 @@
 
 use latitude_checker::Level;
 use latitude_checker::history::Event;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::buckets::{Bucket, Buckets};
 use super::figures::Figures;
@@ -32,7 +32,7 @@ const SPACE: f64 = 16.0;
 const HEADING: f64 = 44.0;
 
 /// Returns an SVG element.
-pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
+pub(super) fn draw(figures: &Figures, events: &[Event]) -> Html {
     let samples = Samples::new(events);
     let buckets = Buckets::new(&samples);
     let time = TimeAxis { length: samples.length };
@@ -60,7 +60,7 @@ pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
 }
 
 /// Draws the faults and their labels, in stacked lanes where they would overlap. Also returns the bottom edge.
-fn lanes(figures: &Figures, time: TimeAxis) -> (Vec<Markup>, f64) {
+fn lanes(figures: &Figures, time: TimeAxis) -> (Vec<Html>, f64) {
     let mut svg = Vec::new();
     let mut taken: Vec<f64> = Vec::new();
     for measured in &figures.faults {
@@ -107,7 +107,7 @@ fn lanes(figures: &Figures, time: TimeAxis) -> (Vec<Markup>, f64) {
 }
 
 struct Chart {
-    svg: Vec<Markup>,
+    svg: Vec<Html>,
     /// The bottom edge of the elements drawn so far.
     y: f64,
     time: TimeAxis,
@@ -115,7 +115,7 @@ struct Chart {
 }
 
 impl Chart {
-    fn heading(&mut self, title: &str, legend: Markup) {
+    fn heading(&mut self, title: &str, legend: Html) {
         self.y += HEADING;
         let y = px(self.y - 13.0);
         self.svg.push(html! { text.heading x="0" y=(y) { (title) " " tspan.legend { (legend) } } });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::faults::Fault;
 use super::text::seconds;
@@ -104,16 +104,16 @@ pub(super) fn px(coordinate: f64) -> String {
 }
 
 /// A text element. `style` is a list of CSS classes.
-pub(super) fn text(style: &str, x: f64, y: f64, text: &str) -> Markup {
+pub(super) fn text(style: &str, x: f64, y: f64, text: &str) -> Html {
     html! { text class=(style) x=(px(x)) y=(px(y)) { (text) } }
 }
 
-pub(super) fn path(style: &str, commands: &str) -> Markup {
+pub(super) fn path(style: &str, commands: &str) -> Html {
     html! { path class=(style) d=(commands) {} }
 }
 
 /// A horizontal grid line, with its label on the left.
-pub(super) fn tick(y: f64, label: &str) -> Markup {
+pub(super) fn tick(y: f64, label: &str) -> Html {
     html! {
         (path("grid", &format!("M{LEFT} {y:.1}H{RIGHT}")))
         (text("tick end", LEFT - 7.0, y + 3.5, label))
@@ -121,6 +121,6 @@ pub(super) fn tick(y: f64, label: &str) -> Markup {
 }
 
 /// The tooltip of a shape.
-pub(super) fn tooltip(label: &str, from: Duration, to: Option<Duration>) -> Markup {
+pub(super) fn tooltip(label: &str, from: Duration, to: Option<Duration>) -> Html {
     html! { title { (label) ": " (seconds(from)) @if let Some(to) = to { " to " (seconds(to)) } } }
 }

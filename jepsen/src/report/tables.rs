@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::effect::Effect;
 use super::figures::{Count, FaultFigures, Figures, LevelFigures};
@@ -12,7 +12,7 @@ use super::text::{level, rate, seconds, thousands};
 const LISTED_MAX: usize = 200;
 
 /// The overview: the effect of each kind of fault on each level.
-pub(super) fn effects(figures: &Figures) -> Markup {
+pub(super) fn effects(figures: &Figures) -> Html {
     let mut kinds: Vec<(&str, Vec<&FaultFigures>)> = Vec::new();
     for measured in &figures.faults {
         match kinds.iter_mut().find(|(name, _)| *name == measured.fault.name) {
@@ -40,7 +40,7 @@ pub(super) fn effects(figures: &Figures) -> Markup {
 }
 
 /// The row for one kind of fault: its worst effect on each level.
-fn kind(name: &str, same: &[&FaultFigures], levels: usize) -> Markup {
+fn kind(name: &str, same: &[&FaultFigures], levels: usize) -> Html {
     let others: BTreeSet<_> = same.iter().flat_map(|measured| &measured.together_with).collect();
     let others: Vec<_> = others.into_iter().map(String::as_str).collect();
     let worst = (0..levels).filter_map(|at| {
@@ -58,7 +58,7 @@ fn kind(name: &str, same: &[&FaultFigures], levels: usize) -> Markup {
     }
 }
 
-fn effect(effect: &Effect) -> Markup {
+fn effect(effect: &Effect) -> Html {
     let (class, mark) = match effect {
         Effect::None => ("fine", "✓"),
         Effect::Slower { .. } => ("partly", "▾"),
@@ -71,7 +71,7 @@ fn effect(effect: &Effect) -> Markup {
 }
 
 /// The figures of each fault.
-pub(super) fn faults(figures: &Figures) -> Markup {
+pub(super) fn faults(figures: &Figures) -> Html {
     html! {
         section {
             h2 { "Each fault in numbers" }
@@ -102,7 +102,7 @@ pub(super) fn faults(figures: &Figures) -> Markup {
     }
 }
 
-fn row(of: &LevelFigures) -> Markup {
+fn row(of: &LevelFigures) -> Html {
     html! {
         tr {
             th { (level(of.level)) }
@@ -119,7 +119,7 @@ fn row(of: &LevelFigures) -> Markup {
 }
 
 /// The collapsed last section: operation counts, and the nemesis events that are not faults.
-pub(super) fn counts(figures: &Figures) -> Markup {
+pub(super) fn counts(figures: &Figures) -> Html {
     let row = |name: &str, node: &str, numbers: [u64; 4]| {
         html! { tr { th { (name) } th { (node) } @for number in numbers { td { (thousands(number)) } } } }
     };
@@ -148,11 +148,11 @@ pub(super) fn counts(figures: &Figures) -> Markup {
     }
 }
 
-fn header(names: &[&str]) -> Markup {
+fn header(names: &[&str]) -> Html {
     html! { tr { @for name in names { th { (name) } } } }
 }
 
-fn more(listed: usize) -> Markup {
+fn more(listed: usize) -> Html {
     let more = listed.saturating_sub(LISTED_MAX) as u64;
     html! { @if more > 0 { p { (thousands(more)) " more are not listed." } } }
 }
