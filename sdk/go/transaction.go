@@ -85,8 +85,8 @@ func (a address) String() string { return fmt.Sprintf("%q in keyspace %q", a.key
 // writes nothing and returns that error. It takes the options of [Client.Commit].
 //
 // The function runs again if another client changes a key that it has read. Its first run may also
-// read stale values. So it must have no other effects, and must not panic if a value is old or two
-// reads disagree. It never runs again after an unknown outcome.
+// read stale values. So it must have no other effects. Its error or panic reaches the caller only if
+// its reads were current. It never runs again after an unknown outcome.
 //
 // A transaction inside the function commits separately, and cannot write a key that the function
 // has read. After its writes, a conflict is an error instead of another run, unless it is
@@ -112,10 +112,7 @@ func (c *Client) runTransaction(ctx context.Context, trace *functionTrace, funct
 		tx := c.newTx(o, next)
 		tx.mayBeStale.Store(c.contendedCall == 0)
 		trace.startRun(ctx, tx)
-		failure := tx.run(function)
-		// A goroutine that the function has only started can show itself before the commit.
-		runtime.Gosched()
-		changed, err := tx.finish(tx.inRun(ctx), failure)
+		changed, err := tx.runAndFinish(tx.inRun(ctx), function)
 		trace.endRun()
 		if changed == "" {
 			return err
@@ -144,6 +141,28 @@ func (c *Client) newTx(o *options, m *moment) *Tx {
 
 // hasCommit is false inside a [View].
 func (tx *Tx) hasCommit() bool { return tx.moment == nil || !tx.moment.isRequired }
+
+// runAndFinish returns the results of finish. It checks the reads after a panic as after an error.
+func (tx *Tx) runAndFinish(ctx context.Context, function func(*Tx) error) (changed string, err error) {
+	hasReturned := false
+	defer func() {
+		if hasReturned {
+			return
+		}
+		// The value is nil after runtime.Goexit.
+		if value := recover(); value != nil {
+			if changed, err = tx.finish(ctx, errPanicked); changed == "" && errors.Is(err, errPanicked) {
+				// Here the stack still has the frames of the function.
+				panic(value)
+			}
+		}
+	}()
+	failure := tx.run(function)
+	hasReturned = true
+	// A goroutine that the function has only started can show itself before the commit.
+	runtime.Gosched()
+	return tx.finish(ctx, failure)
+}
 
 func (tx *Tx) run(function func(*Tx) error) error {
 	defer tx.enter()()
