@@ -41,7 +41,7 @@ export class LatitudeStore extends LoginStore {
 
   /**
    * Use it in place of `session(options)`. It keeps the user's session token in a second cookie, so that every region
-   * shows the user's own changes. A handler that streams, or calls `writeHead`, must first wait for `req.session.save`.
+   * shows the user's own changes.
    */
   middleware({ endsLogin = isLogoutPath, ...given }: MiddlewareOptions): RequestHandler {
     if (typeof endsLogin !== "function") throw invalid("`endsLogin` must be a function of the request");

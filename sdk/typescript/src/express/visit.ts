@@ -12,13 +12,11 @@ import type { Database } from "../adapter.js";
 import { real } from "../wait.js";
 import { warn } from "../warn.js";
 import { Logins } from "./logins.js";
-import { afterHeaders, beforeEnd } from "./response.js";
+import { afterHeaders, beforeSending } from "./response.js";
 import { type Callback, LoginStore, report } from "./store.js";
 import { sign, verifiedToken } from "./token-cookie.js";
 
-const LATE_SAVE =
-  "a session was saved after the headers, so another region may miss the change: " +
-  "wait for `req.session.save` before you stream, and add middleware such as `compression` before that of the store";
+const LATE_SAVE = "a session was saved after the headers, so another region may miss the change: change it before you stream";
 
 /** The settings of a middleware. */
 export interface Site {
@@ -117,13 +115,21 @@ export class Visit extends LoginStore {
     [this.#cookie, this.#firstId] = [req.session.cookie, req.sessionID];
     const savesUnchanged = req.sessionID === this.#sentId ? resave : saveUninitialized;
     if (!savesUnchanged || this.#loadError) this.#clean = this.#stateOf(req.sessionID, req.session);
-    beforeEnd(res, next, {
+    beforeSending(res, next, {
+      prepareHeaders: () => {
+        try {
+          return this.#mustFinish(this.#isDirty()) ? this.#finish() : undefined;
+        } catch (error) {
+          // The session is not JSON. A pipe would not catch this exception.
+          return Promise.reject(error as Error);
+        }
+      },
       prepare: () => {
         // The handler has taken the user for a visitor, so its page could report a logout that has not happened.
         if (this.#loadError && !this.#isUnset() && res.statusCode < 500) return Promise.reject(this.#loadError);
         const isDirty = this.#isDirty();
         if (isDirty && res.headersSent) warn(LATE_SAVE);
-        return isDirty || this.#queued || this.#logoutError || this.#isUnset() ? this.#finish() : undefined;
+        return this.#mustFinish(isDirty) ? this.#finish() : undefined;
       },
       end: (end, hasFailed) => {
         // Without a session, express-session neither saves nor sets its cookie.
@@ -136,6 +142,10 @@ export class Visit extends LoginStore {
         }
       },
     });
+  }
+
+  #mustFinish(isDirty: boolean): boolean {
+    return isDirty || this.#queued > 0 || this.#logoutError !== undefined || this.#isUnset();
   }
 
   /** Writes before the headers are sent, so that the token in the cookie covers the writes. */

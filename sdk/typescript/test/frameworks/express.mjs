@@ -3,10 +3,12 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer as createHttpServer } from "node:http";
 import { createRequire } from "node:module";
 import { connect as connectTcp, createServer } from "node:net";
 import process from "node:process";
+import { Readable } from "node:stream";
 import { after, describe, mock, test } from "node:test";
 import { clearInterval, setInterval } from "node:timers";
 import { promisify } from "node:util";
@@ -361,10 +363,45 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
     }
   });
 
+  const LINE = `${"x".repeat(4095)}\n`;
+  /** Each way to send the headers before the end, and its text. */
+  const streams = {
+    write: [(res) => (res.write("o"), res.end("k")), "ok"],
+    callback: [(res) => res.write("o", () => res.end("k")), "ok"],
+    writeHead: [(res) => res.writeHead(404, { "Content-Length": 2 }).end("no"), "404 no"],
+    flushHeaders: [(res) => (res.flushHeaders(), res.end(`${res.headersSent}`)), "true"],
+    sendFile: [(res) => res.sendFile(import.meta.filename, { dotfiles: "allow" }), readFileSync(import.meta.filename, "utf8")],
+    pipe: [(res) => Readable.from(Array(600).fill(LINE)).pipe(res.type("text")), LINE.repeat(600)],
+  };
+
+  const addStreams = (app) =>
+    app.get("/stream/:way/:item", (req, res) => {
+      req.session.cart = [req.params.item === "circle" ? req.session : req.params.item];
+      streams[req.params.way][0](res);
+    });
+
+  test("the token covers the save of a response that streams", async () => {
+    const [user, streaming] = [await loggedIn(site), await open({}, addStreams)];
+    for (const [way, [, text]] of Object.entries(streams)) {
+      const before = user.cookies.get(TOKEN);
+      assert((await user.get(streaming, `/stream/${way}/${way}`)) === text, way);
+      assert.notEqual(user.cookies.get(TOKEN), before, way);
+      await user.sees(site, "/", `ada ${way}`);
+    }
+  });
+
+  test("a response that streams is an empty error page if its save fails", async () => {
+    const [user, streaming] = [await loggedIn(site), await open({}, addStreams)];
+    for (const way of Object.keys(streams)) {
+      for (const item of ["x".repeat(2000), "circle"]) assert((await user.get(streaming, `/stream/${way}/${item}`)) === "500 ", way);
+    }
+    await user.sees(site, "/", "ada");
+  });
+
   test("a change after the headers is saved, with a warning", async () => {
     const warnings = [];
     process.on("warning", ({ message }) => warnings.push(message));
-    const late = await open({}, (app) => app.get("/late", (req, res) => ((req.session.user = "bob"), res.writeHead(200).end("ok"))));
+    const late = await open({}, (app) => app.get("/late", (req, res) => (res.writeHead(200), (req.session.user = "bob"), res.end("ok"))));
     const user = await loggedIn(late);
     await user.sees(late, "/late", "ok");
     await user.sees(late, "/", "bob");
