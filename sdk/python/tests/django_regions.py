@@ -198,6 +198,15 @@ def a_login_beyond_the_cut_is_an_error(user: Browser, page: str) -> Story:
     user.expect("ap")
 
 
+def a_site_without_the_middleware_needs_a_quorum(user: Browser) -> Story:
+    yield
+    user.post("eu", "login")
+    check.assertEqual(user.send("ap")[0], 500)
+    yield
+    yield
+    user.expect("ap")
+
+
 def a_login_beyond_the_cut_can_end(user: Browser, page: str, *, forges: bool) -> Story:
     yield
     user.post("eu", "login")
@@ -308,6 +317,7 @@ def stories(cluster: latitude.testing.Cluster) -> Iterator[Story]:
         yield a_save_does_not_undo_a_logout(Browser("sync"), *sides)
         yield a_save_does_not_undo_a_logout(Browser("async"), *sides)
         yield fails(a_save_does_not_undo_a_logout(Browser("one key"), *sides), LogoutUndone)
+    yield a_site_without_the_middleware_needs_a_quorum(Browser("stock"))
     yield the_cache_needs_a_quorum_only_for_conditions(cluster)
     yield the_cache_grants_no_lock_without_a_quorum(cluster)
     yield a_default_loses_to_a_write_beyond_the_cut(cluster)
@@ -344,6 +354,8 @@ def through_a_partition(cluster: latitude.testing.Cluster) -> Browser:
         with check.assertRaises(LoginLost):
             for _ in range(20):
                 a_login_follows_its_user(Browser("no token"))
+        for _ in range(3):
+            a_login_follows_its_user(Browser("stock"))
 
         running = list(stories(cluster))
         threads = stack.enter_context(ThreadPoolExecutor(len(running)))
@@ -389,5 +401,6 @@ def through_an_outage(stranger: Browser) -> None:
 if __name__ == "__main__":
     with latitude.testing.cluster() as three_regions:
         settings.configure(SECRET_KEY="secret", LATITUDE_SESSION_URL=three_regions.url("ap"), LATITUDE_TIMEOUT=5)
+        settings.MIDDLEWARE = ["latitude.django.sessions.SessionMiddleware"]
         logged_in = through_a_partition(three_regions)
     through_an_outage(logged_in)

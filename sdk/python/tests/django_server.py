@@ -15,7 +15,6 @@ import uvicorn
 from django.conf import settings
 from django.contrib import auth
 from django.contrib.auth.decorators import login_required
-from django.contrib.sessions import middleware
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.core.servers.basehttp import ThreadedWSGIServer, WSGIRequestHandler
@@ -43,8 +42,12 @@ class OneKey(sessions.SessionMiddleware):
         self.SessionStore = OneKeyStore
 
 
-class NoToken(middleware.SessionMiddleware):
-    """Django's middleware, under a name that causes no warning."""
+class NoToken(sessions.SessionMiddleware):
+    """It stays causal, but ignores the user's token."""
+
+    def process_request(self, request: HttpRequest) -> None:
+        request.COOKIES.pop("sessionid_token", None)
+        super().process_request(request)
 
 
 async def home(request: HttpRequest) -> HttpResponse:
@@ -102,6 +105,8 @@ site.urlpatterns += [path(f"{form}guarded", login_required(site.logout), name="l
 site.urlpatterns += [path(f"async/{view.__name__}", view) for view in (login, add, logout)]
 ports = {"async": serve_asgi(), "sync": serve_wsgi(settings.MIDDLEWARE[0])}
 ports |= {"one key": serve_wsgi(f"{__name__}.OneKey"), "no token": serve_wsgi(f"{__name__}.NoToken")}
+# It comes last, because a store without a token reads the final settings.
+ports["stock"] = serve_wsgi("django.contrib.sessions.middleware.SessionMiddleware")
 print(json.dumps(ports), flush=True)
 sys.stdin.read()
 os._exit(0)

@@ -45,6 +45,7 @@ GROUPS = {
     "async": ["SessionsInCache", "AsyncCache", "CacheLimits", "CacheEntries", "GetOrSet"],
 }
 DJANGO_MIDDLEWARE = "django.contrib.sessions.middleware.SessionMiddleware"
+OWN_MIDDLEWARE = "latitude.django.sessions.SessionMiddleware"
 YEAR = 365 * 86400
 
 if "NODE_URL" not in os.environ:
@@ -66,6 +67,7 @@ settings.configure(
     DEFAULT_AUTO_FIELD="django.db.models.AutoField",
     INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.sessions", "cache", "sessions_tests"],
     CACHES={"default": CACHE},
+    MIDDLEWARE=[OWN_MIDDLEWARE],
     SESSION_ENGINE="latitude.django.sessions",
     LATITUDE_SESSION_URL=URL,
     LATITUDE_TIMEOUT=30,
@@ -490,12 +492,17 @@ class Logins(SimpleTestCase):
         store.save()
         self.assertFalse(any(self.stored(store.session_key)))
 
+    def level_of_a_store(self) -> str:
+        return SessionStore()._call(lambda db: db.get("key")).receipt.level
+
+    def test_only_a_site_without_the_middleware_is_strict(self) -> None:
+        for paths, level in ([], "strict"), ([DJANGO_MIDDLEWARE], "strict"), ([OWN_MIDDLEWARE], "causal"):
+            with override_settings(MIDDLEWARE=paths):
+                self.assertEqual(self.level_of_a_store(), level)
+
     def test_wrong_settings_name_their_remedy(self) -> None:
         with override_settings(MIDDLEWARE=[DJANGO_MIDDLEWARE]):
-            with self.assertWarnsMessage(latitude.LatitudeWarning, f"replace {DJANGO_MIDDLEWARE}"):
-                SessionStore()
-            with self.assertRaisesMessage(ImproperlyConfigured, f"replace {DJANGO_MIDDLEWARE}"):
-                self.visit({})
+            self.assertRaisesMessage(ImproperlyConfigured, f"replace {DJANGO_MIDDLEWARE}", self.visit, {})
         with override_settings(LATITUDE_SESSION_URL=None), self.assertRaisesMessage(ImproperlyConfigured, "set LAT"):
             SessionStore().create()
 

@@ -44,8 +44,8 @@ export class Database {
   readonly #defaults: { level: Level; timeoutMs: number };
   readonly #valueLimit: number | undefined;
 
-  /** The URL overrides `keyspace`. Without `level`, the level is that of the URL, or else causal. */
-  constructor({ url, timeoutMs = TIMEOUT_MS, valueLimit }: AdapterOptions, keyspace: string, level?: Level) {
+  /** The URL overrides `keyspace`. */
+  constructor({ url, timeoutMs = TIMEOUT_MS, valueLimit }: AdapterOptions, keyspace: string) {
     if (typeof url !== "string") throw invalid("the store needs the option `url`, such as latitude://127.0.0.1:7400");
     const parsed = parse(url, undefined);
     this.#url = url;
@@ -53,12 +53,15 @@ export class Database {
     if (this.#keyspace === "default") throw invalid("the store needs its own keyspace: name another one than `default`");
     this.#name = `${this.#keyspace} ${url}`;
     this.#addresses = parsed.seeds.toSorted().join();
-    this.#defaults = { level: level ?? parsed.level ?? "causal", timeoutMs: milliseconds(timeoutMs, "timeoutMs") };
+    this.#defaults = { level: parsed.level ?? "causal", timeoutMs: milliseconds(timeoutMs, "timeoutMs") };
     this.#valueLimit = valueLimit;
   }
 
-  /** A handle with the client's own session. After a failure, or the loss of the cluster, the next call connects again. */
-  async open(): Promise<Client> {
+  /**
+   * A handle with the client's own session. After a failure, or the loss of the cluster, the next call connects again.
+   * The default level is that of the URL, or else causal.
+   */
+  async open(level = this.#defaults.level): Promise<Client> {
     const shared = clients.get(this.#name) ?? { users: new Set(), addresses: this.#addresses };
     clients.set(this.#name, shared);
     shared.users.add(this);
@@ -70,10 +73,10 @@ export class Database {
       forget();
       throw error;
     });
-    if (!client.cluster.isReplaced) return client.keyspace(this.#keyspace, this.#defaults);
+    if (!client.cluster.isReplaced) return client.keyspace(this.#keyspace, { ...this.#defaults, level });
     forget();
     client.close();
-    return this.open();
+    return this.open(level);
   }
 
   /** Closes the client, unless another adapter uses it. */

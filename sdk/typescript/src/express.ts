@@ -1,7 +1,7 @@
 /** Logins for Express. It needs the package express-session. */
 
 import type { Request, RequestHandler } from "express";
-import session, { type Session, type SessionData, type SessionOptions } from "express-session";
+import session, { type SessionOptions } from "express-session";
 
 import { type AdapterOptions, Database } from "./adapter.js";
 import { milliseconds } from "./arguments.js";
@@ -9,7 +9,6 @@ import { invalid } from "./errors.js";
 import { Logins } from "./express/logins.js";
 import { LoginStore } from "./express/store.js";
 import { type Site, Visit } from "./express/visit.js";
-import { warn } from "./warn.js";
 
 const TTL_MS = 86_400_000;
 
@@ -31,17 +30,18 @@ export interface MiddlewareOptions extends Omit<SessionOptions, "store"> {
 export class LatitudeStore extends LoginStore {
   readonly #database: Database;
   readonly #ttlMs: number;
+  #hasMiddleware = false;
 
   constructor(options: LatitudeStoreOptions) {
     const ttlMs = milliseconds(options?.ttlMs ?? TTL_MS, "ttlMs");
     super(ttlMs);
     this.#ttlMs = ttlMs;
-    this.#database = new Database({ ...options }, "logins", "causal");
+    this.#database = new Database({ ...options }, "logins");
   }
 
   /**
    * Use it in place of `session(options)`. It keeps the user's session token in a second cookie, so that every region
-   * shows the user's own changes.
+   * shows the user's own changes. Without it, all requests are strict.
    */
   middleware({ endsLogin = isLogoutPath, ...given }: MiddlewareOptions): RequestHandler {
     if (typeof endsLogin !== "function") throw invalid("`endsLogin` must be a function of the request");
@@ -50,6 +50,7 @@ export class LatitudeStore extends LoginStore {
     const options = { ...given, name, resave: given.resave ?? false, saveUninitialized: given.saveUninitialized ?? false };
     // Invalid options fail now, and not in each request. Only the checks are needed, so the middleware is discarded.
     session({ ...options, store: this });
+    this.#hasMiddleware = true;
     const site: Site = { database: this.#database, ttlMs: this.#ttlMs, options, endsLogin };
     return (req, res, next) => new Visit(site, req).serve(res, next);
   }
@@ -59,14 +60,10 @@ export class LatitudeStore extends LoginStore {
     await this.#database.close();
   }
 
-  override createSession(req: Request, data: SessionData): Session & SessionData {
-    if (req.res) warn("users who change region can lose their login: use `store.middleware(…)` in place of `session(…)`");
-    return super.createSession(req, data);
-  }
-
   /** @internal */
   protected run<T>(call: (logins: Logins) => Promise<T>): Promise<T> {
-    return call(new Logins(this.#database));
+    // Without a token, only strict shows a user's last save. Beside the middleware's causal saves, it would not.
+    return call(new Logins(this.#database, this.#hasMiddleware ? "causal" : "strict"));
   }
 }
 

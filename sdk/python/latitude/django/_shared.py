@@ -29,6 +29,7 @@ class Keyspace:
     """The handle that all threads and tasks of a process share. Django makes a backend for each of them."""
 
     db: Client
+    name: str
     level: Level
 
 
@@ -45,17 +46,16 @@ def timeout() -> float:
     return float(getattr(settings, "LATITUDE_TIMEOUT", _TIMEOUT_SECONDS))
 
 
-def keyspace(url: str, default_name: str, level: Level | None = None) -> Keyspace:
+def keyspace(url: str, default_name: str) -> Keyspace:
     """Connects at the first call that needs the keyspace, so that a site starts while the database is down.
 
-    It connects again if all addresses lead to another cluster. `level` overrides that of the URL. Without either, calls
-    are causal.
+    It connects again if all addresses lead to another cluster. Calls are causal, unless the URL has a level.
     """
     old = _keyspaces.get((url, default_name))
     if old and not nodes(old.db).is_replaced:
         return old
     # No lock: during an outage, each thread would wait for the timeouts of all earlier ones.
-    opened = _open(url, default_name, level)
+    opened = _open(url, default_name)
     known = _keyspaces.setdefault((url, default_name), opened)
     if known is old:
         known = _keyspaces[url, default_name] = opened
@@ -65,7 +65,7 @@ def keyspace(url: str, default_name: str, level: Level | None = None) -> Keyspac
     return known
 
 
-def _open(url: str, default_name: str, level: Level | None) -> Keyspace:
+def _open(url: str, default_name: str) -> Keyspace:
     parsed = _url.parse(url, None)
     name = parsed.keyspace or default_name
     if name == "default":
@@ -80,8 +80,8 @@ def _open(url: str, default_name: str, level: Level | None) -> Keyspace:
     except BaseException:
         client.close()
         raise
-    level = level or cast(Level, parsed.level or "causal")
-    return Keyspace(client.keyspace(name, level=level), level)
+    level = cast(Level, parsed.level or "causal")
+    return Keyspace(client.keyspace(name, level=level), name, level)
 
 
 def _check_restored(client: Client, name: str, *, is_first_cluster: bool) -> None:

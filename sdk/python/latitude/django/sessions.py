@@ -3,10 +3,13 @@
 A login has two keys, and exists only if both do. `ID/alive` is put once, and after that only touched or deleted. A
 touch never undoes a delete, so a save in one region cannot undo a logout in another. `ID/data` has the content.
 
-Every call is causal. A second cookie carries the user's Latitude session, so that each region shows the user's writes.
+Calls are causal. A second cookie carries the user's Latitude session, so that each region shows the user's writes.
 If a region lacks them, the login is an error there. Only a logout or a new login continues in a new Latitude session.
+A site without this module's middleware has no such cookie, so its calls are strict.
 """
 
+import contextlib
+import functools
 import re
 from collections.abc import Callable
 from typing import Any
@@ -21,10 +24,10 @@ from django.core.handlers.exception import response_for_exception
 from django.http import HttpRequest, HttpResponse
 from django.utils.cache import patch_vary_headers
 from django.utils.crypto import get_random_string
+from django.utils.module_loading import import_string
 
 from .. import ops
 from .._blocking import Client
-from .._warn import warn
 from ..errors import LatitudeError
 from ..results import Entry
 from . import _shared
@@ -45,8 +48,8 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
-        if _DJANGO_MIDDLEWARE in settings.MIDDLEWARE:
-            warn(f"users who change their region can be logged out: {_REPLACE_MIDDLEWARE}")
+        # Outside a request too: a causal load could miss a strict create, and a strict load a causal save.
+        self._has_middleware = _has_middleware(*settings.MIDDLEWARE)
         self._token = ""
         # "login" or "logout", if the request's view is one of these.
         self._view: str | None = None
@@ -186,7 +189,8 @@ class SessionStore(SessionBase):
         """
         if not (url := getattr(settings, "LATITUDE_SESSION_URL", None)):
             raise ImproperlyConfigured("set LATITUDE_SESSION_URL to a URL such as latitude://127.0.0.1:7400")
-        logins = _shared.keyspace(url, "logins", level="causal").db
+        keyspace = _shared.keyspace(url, "logins")
+        logins = keyspace.db.keyspace(keyspace.name, level="causal" if self._has_middleware else "strict")
         if may_drop_token and self._failure is not None and self._failure.blocks_session:
             # The load has waited for it already.
             self._token = ""
@@ -215,7 +219,7 @@ class SessionMiddleware(middleware.SessionMiddleware):
     def process_request(self, request: HttpRequest) -> None:
         super().process_request(request)
         if isinstance(request.session, SessionStore):
-            request.session._token = _token_of(request)
+            request.session._has_middleware, request.session._token = True, _token_of(request)
 
     def process_view(self, request: HttpRequest, *_: Any) -> None:
         if isinstance(request.session, SessionStore):
@@ -241,6 +245,16 @@ class SessionMiddleware(middleware.SessionMiddleware):
         if response.status_code < 500:
             _send_token(store._token, request, response)
         return response
+
+
+@functools.cache
+def _has_middleware(*paths: str) -> bool:
+    for path in paths:
+        # A process that serves no pages may lack the packages of other middleware.
+        with contextlib.suppress(ImportError):
+            if isinstance(found := import_string(path), type) and issubclass(found, SessionMiddleware):
+                return True
+    return False
 
 
 def _names(key: str) -> tuple[str, str]:

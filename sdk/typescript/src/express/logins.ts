@@ -1,5 +1,5 @@
 /**
- * The requests for logins. All are causal, so they work in a region that is cut off.
+ * The requests for logins. At causal, they all work in a region that is cut off.
  *
  * A login has the keys `ID/alive` and `ID/data`, and exists only while both do. Only `create` puts `ID/alive`. A save
  * touches it, and a touch never undoes a delete. So a logout wins over any save in another region, even a later one.
@@ -11,6 +11,7 @@ import type { Client } from "../client.js";
 import { text } from "../data.js";
 import { LatitudeError } from "../errors.js";
 import * as ops from "../ops.js";
+import type { Level } from "../options.js";
 import type { Written } from "../results.js";
 
 const alive = (id: string) => `${id}/alive`;
@@ -24,6 +25,7 @@ const data = (id: string) => `${id}/data`;
  */
 export class Logins {
   readonly #database: Database;
+  readonly #level: Level;
   readonly #firstToken: string | undefined;
   #session: Client | undefined;
   /** The error for which the client's own session was given up. A login that is missing since then may exist elsewhere. */
@@ -31,8 +33,9 @@ export class Logins {
   #hasFailedToLoad = false;
 
   /** Without a token, it uses the client's own session. */
-  constructor(database: Database, token?: string) {
+  constructor(database: Database, level: Level, token?: string) {
     this.#database = database;
+    this.#level = level;
     this.#firstToken = token;
   }
 
@@ -89,7 +92,7 @@ export class Logins {
   /** If no node can serve the session, repeats the call once in a new one, unless it needs the user's token. */
   async #run<T>(call: (db: Client) => Promise<T>, { needsToken = true } = {}): Promise<T> {
     if (!this.#session) {
-      const db = await this.#database.open();
+      const db = await this.#database.open(this.#level);
       this.#session = this.#firstToken === undefined ? db : db.session(this.#firstToken);
     }
     try {

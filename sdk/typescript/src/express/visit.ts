@@ -59,7 +59,7 @@ export class Visit extends LoginStore {
     // cookie-parser sets `req.secret`.
     this.#secrets = [site.options.secret || ((req as { secret?: string }).secret ?? [])].flat();
     this.#sentToken = verifiedToken(req.headers.cookie, this.#tokenName, this.#secrets);
-    this.#logins = new Logins(site.database, this.#sentToken);
+    this.#logins = new Logins(site.database, "causal", this.#sentToken);
   }
 
   /** Runs express-session with this store. */

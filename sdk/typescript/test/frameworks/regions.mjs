@@ -1,7 +1,7 @@
 // An Express site in three regions, with a cut. The cluster starts from LATITUDE_BIN.
 //
-// Two wrong sites run beside it, to show that the steps can fail: one lacks the middleware, and one has a store with
-// one key for each login.
+// A second site lacks the middleware. A third shows that the steps can fail: its store is causal without a token, and
+// has one key for each login.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -88,8 +88,12 @@ test("a user who changes region at once loses nothing", limit, async () => {
   assert.deepEqual(await users(8, () => follows(sites)), Array(8).fill(true));
 });
 
-test("without the middleware, such a user loses the login or a change", limit, async () => {
-  await eventually(async () => assert((await users(2, () => follows(withoutMiddleware))).includes(false)));
+test("without the middleware, such a user loses nothing either", limit, async () => {
+  assert.deepEqual(await users(8, () => follows(withoutMiddleware)), Array(8).fill(true));
+});
+
+test("with a causal store and no token, such a user loses the login or a change", limit, async () => {
+  await eventually(async () => assert((await users(2, () => follows(withOneKey))).includes(false)));
 });
 
 test("the site works in a cut, and no logout is undone", limit, async (t) => {
@@ -134,7 +138,7 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
     const failsAndChangesNoCookie = async () => {
       const browser = await visit(traveller, strict, "/", "500 REPLICA_BEHIND");
       assert.deepEqual(browser.received, []);
-      await traveller.copy().sees(withoutMiddleware.ap, "/", "anonymous");
+      await traveller.copy(LOGIN).sees(sites.ap, "/", "anonymous");
     };
     const overwritesNoChange = async () => {
       await changer.sees(eu, "/add/tea", "ada tea");
@@ -158,6 +162,14 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
       ends(sites.ap, "/logout", "bye", LOGIN),
       ends(sites.ap, "/login/bob", "bob", LOGIN),
     ]);
+  });
+
+  await t.test("without the middleware, a login from beyond the cut is an error, and not a logout", async () => {
+    const store = new LatitudeStore({ url: otherUrl("ap") });
+    toStop.push(() => store.close());
+    const user = new Browser();
+    await user.sees(withoutMiddleware.eu, "/login/eve", "eve");
+    assert.match(await user.get(await plain(store)), /^500 /);
   });
 
   const races = ([first, second], { eu, ap }) => Promise.all([race(first, eu, ap), race(second, ap, eu)]);
