@@ -256,6 +256,28 @@ def the_cache_needs_a_quorum_only_for_conditions(cluster: latitude.testing.Clust
     yield
 
 
+def a_new_session_misses_what_the_cache_has_overwritten(cluster: latitude.testing.Cluster) -> Story:
+    url = url_of(cluster, "eu", "moving")
+    cache, old = LatitudeCache(url, {}), dict.fromkeys(["deleted", "replaced", "counted", "kept"], 1)
+    cache.set_many(old, None)
+    shared = _shared.keyspace(url, "cache")
+    with latitude.connect(cluster.url("ap"), timeout=SECONDS) as ap:
+        ap.session(shared.db.token).keyspace("moving").get("ready", level="causal")
+        yield
+        cache.delete("deleted")
+        cache.set("replaced", 2)
+        cache.incr("counted")
+        # As after the loss of its node, the cache continues in a new session in `ap`.
+        shared.db = ap.session().keyspace("moving", level="causal")
+        check.assertEqual(cache.get_many(old), {"kept": 1})
+        check.assertFalse(cache.get("deleted") or cache.has_key("deleted") or cache.touch("deleted"))
+        check.assertEqual((cache.get_or_set("deleted", 3), cache.get("deleted")), (3, 3))
+        yield
+        yield
+        shared.db = ap.keyspace("moving", level="strict")
+        check.assertEqual(cache.get("counted"), 2)
+
+
 def the_cache_grants_no_lock_without_a_quorum(cluster: latitude.testing.Cluster) -> Story:
     yield
     # This URL differs from that of the other story, so it has another session.
@@ -319,6 +341,7 @@ def stories(cluster: latitude.testing.Cluster) -> Iterator[Story]:
         yield fails(a_save_does_not_undo_a_logout(Browser("one key"), *sides), LogoutUndone)
     yield a_site_without_the_middleware_needs_a_quorum(Browser("stock"))
     yield the_cache_needs_a_quorum_only_for_conditions(cluster)
+    yield a_new_session_misses_what_the_cache_has_overwritten(cluster)
     yield the_cache_grants_no_lock_without_a_quorum(cluster)
     yield a_default_loses_to_a_write_beyond_the_cut(cluster)
     yield a_cache_of_the_region_limits_rates_in_a_cut(cluster)

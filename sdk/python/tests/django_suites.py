@@ -189,6 +189,18 @@ class CacheLimits(SimpleTestCase):
         cache.set("sum", "7")
         self.assertRaises(TypeError, cache.incr, "sum")
 
+    def test_a_read_that_overlaps_a_write_of_its_key_is_no_miss(self) -> None:
+        cache.set("overlap", "old")
+        entry = stored("overlap")
+
+        def slow_get(*_: Any) -> latitude.Entry:
+            cache.set("overlap", "new")
+            return entry
+
+        with mock.patch.object(latitude.Client, "get", slow_get):
+            self.assertEqual(cache.get("overlap"), "old")
+        self.assertEqual(cache.get("overlap"), "new")
+
     def test_the_default_keyspace_is_rejected(self) -> None:
         with self.assertRaisesMessage(ImproperlyConfigured, "its own keyspace"):
             LatitudeCache(f"{URL}/default", {}).get("key")

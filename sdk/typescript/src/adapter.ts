@@ -4,6 +4,7 @@ import { milliseconds } from "./arguments.js";
 import { type Client, connect } from "./client.js";
 import { invalid, LatitudeError } from "./errors.js";
 import type { Level } from "./options.js";
+import { OwnWrites } from "./own-writes.js";
 import { parse } from "./url.js";
 
 const TIMEOUT_MS = 2000;
@@ -26,6 +27,8 @@ export interface AdapterOptions {
 interface Shared {
   /** Undefined after a failure. */
   client?: Promise<Client>;
+  /** Those of `client`. */
+  writes: OwnWrites;
   users: Set<Database>;
   addresses: string;
   /** The id of the first cluster that an open adapter has found at these addresses. */
@@ -62,7 +65,7 @@ export class Database {
    * The default level is that of the URL, or else causal.
    */
   async open(level = this.#defaults.level): Promise<Client> {
-    const shared = clients.get(this.#name) ?? { users: new Set(), addresses: this.#addresses };
+    const shared = clients.get(this.#name) ?? { writes: new OwnWrites(), users: new Set(), addresses: this.#addresses };
     clients.set(this.#name, shared);
     shared.users.add(this);
     const connecting = (shared.client ??= this.#connect(shared));
@@ -79,6 +82,11 @@ export class Database {
     return this.open(level);
   }
 
+  /** The latest writes of the adapters that share the client. */
+  get writes(): OwnWrites {
+    return clients.get(this.#name)?.writes ?? new OwnWrites();
+  }
+
   /** Closes the client, unless another adapter uses it. */
   async close(): Promise<void> {
     const shared = clients.get(this.#name);
@@ -88,6 +96,8 @@ export class Database {
   }
 
   async #connect(shared: Shared): Promise<Client> {
+    // The versions of another cluster say nothing about those of this one.
+    shared.writes = new OwnWrites();
     const client = await connect(this.#url, { timeoutMs: this.#defaults.timeoutMs });
     const timeoutMs = Math.max(this.#defaults.timeoutMs, SETUP_MS);
     const earlier = clients.values().find(({ addresses, firstCluster }) => addresses === shared.addresses && firstCluster);

@@ -8,6 +8,7 @@ import { text } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
 import { key as joinParts } from "./keys.js";
 import * as ops from "./ops.js";
+import { isCurrent } from "./own-writes.js";
 import type { Entry } from "./results.js";
 import { warn } from "./warn.js";
 
@@ -63,7 +64,10 @@ export class KeyvLatitude extends EventEmitter {
 
   async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
     const stored = keys.map((key) => this.#prefix + key);
-    return (await this.#run((db) => read(db, stored))).map(({ value }) => text(value) as Value | undefined);
+    return this.#run(async (db) => {
+      const times = stored.map((key) => this.#database.writes.timeOf(key));
+      return (await read(db, stored)).map((entry, index) => (isCurrent(entry, times[index]) ? (text(entry.value) as Value) : undefined));
+    });
   }
 
   async has(key: string): Promise<boolean> {
@@ -89,9 +93,10 @@ export class KeyvLatitude extends EventEmitter {
     const writes = latest.map(([stored, entry]) => write(stored, entry));
     await this.#run(async (db) => {
       const results = await db.batch(writes);
+      this.#database.writes.add(latest.map(([stored]) => stored), results);
       // The old value must not outlive the write that was meant to replace it.
       const stale = latest.filter((_, index) => isTooLarge(results[index]));
-      succeeded(await db.batch(stale.map(([stored]) => ops.delete(stored))));
+      await this.#deleteAll(db, stale.map(([stored]) => stored));
       succeeded(results);
     });
     return entries.map(() => true);
@@ -118,8 +123,11 @@ export class KeyvLatitude extends EventEmitter {
   /** The keys of the namespace with their values, in key order. */
   async *iterator<Value>(): AsyncGenerator<[key: string, value: Awaited<Value>], void> {
     const prefix = this.#prefix;
-    for await (const { key, value } of (await this.#database.open()).scan(prefix)) {
-      yield [text(key.subarray(Buffer.byteLength(prefix))), text(value) as Awaited<Value>];
+    const db = await this.#database.open();
+    const times = this.#database.writes.copy();
+    for await (const entry of db.scan(prefix)) {
+      const key = text(entry.key.subarray(Buffer.byteLength(prefix)));
+      if (isCurrent(entry, times.get(prefix + key))) yield [key, text(entry.value) as Awaited<Value>];
     }
   }
 
@@ -131,12 +139,18 @@ export class KeyvLatitude extends EventEmitter {
   async #delete(keys: string[]): Promise<boolean[]> {
     const existed = await this.hasMany(keys);
     // An absent key is deleted too, because a write from another region may be in flight.
-    const deletes = keys.map((key) => ops.delete(this.#prefix + key));
-    await this.#run(async (db) => succeeded(await db.batch(deletes)));
+    const stored = keys.map((key) => this.#prefix + key);
+    await this.#run((db) => this.#deleteAll(db, stored));
     return existed;
   }
 
-  /** A cache may miss earlier writes, so a call is repeated once in the client's new session. */
+  async #deleteAll(db: Client, stored: string[]): Promise<void> {
+    const results = await db.batch(stored.map((key) => ops.delete(key)));
+    this.#database.writes.add(stored, results);
+    succeeded(results);
+  }
+
+  /** A call is repeated once in the client's new session. There, a value that this process has overwritten is a miss. */
   async #run<T>(call: (db: Client) => Promise<T>): Promise<T> {
     const db = await this.#database.open();
     try {

@@ -1,8 +1,9 @@
 """The connections and the helpers that both backends use."""
 
 import re
+from collections import OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import cast
 
 from django.conf import settings
@@ -22,6 +23,7 @@ _CREATE_SECONDS = 10.0
 _TTL_SECONDS_MAX = 3650 * 86400
 # A keyspace with such a name exists while its restore is unfinished.
 _RESTORE = re.compile(r"restore\.[0-9a-f]{16}")
+_WRITTEN_KEYS_MAX = 10_000
 
 
 @dataclass(slots=True)
@@ -31,6 +33,21 @@ class Keyspace:
     db: Client
     name: str
     level: Level
+    # The version times of the keys that the cache has written last, by their hashes. The latest write is last.
+    _written: OrderedDict[int, int] = field(default_factory=OrderedDict)
+
+    def remember(self, key: bytes, result: Entry | Written | LatitudeError) -> None:
+        """Takes the result of a write."""
+        if isinstance(result, Written) and result.version is not None:
+            with nodes(self.db).lock:
+                self._written[hash(key)] = max(result.version.time, self.written_at(key))
+                self._written.move_to_end(hash(key))
+                if len(self._written) > _WRITTEN_KEYS_MAX:
+                    self._written.popitem(last=False)
+
+    def written_at(self, key: bytes) -> int:
+        """An entry whose version has a lower time has lost to a write of this process."""
+        return self._written.get(hash(key), 0)
 
 
 _keyspaces: dict[tuple[str, str], Keyspace] = {}

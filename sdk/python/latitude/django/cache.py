@@ -54,20 +54,18 @@ class LatitudeCache(BaseCache):
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._name(key, version)
-        value = _loads(name, self._call(lambda db: db.get(name)).value)
+        value = _loads(name, self._read_one(name))
         return default if value is _MISSING else value
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         keys_by_name = {self._name(key, version): key for key in keys}
         # At other levels, `get_many` reads one moment. A cache needs none, and that can fail where single gets work.
         read = _get_many if self._is_local() else _get_each
-        entries = self._call(lambda db: read(db, keys_by_name))
-        values = ((keys_by_name[entry.key], _loads(entry.key, entry.value)) for entry in entries)
+        values = ((keys_by_name[name], _loads(name, data)) for name, data in self._read(keys_by_name, read).items())
         return {key: value for key, value in values if value is not _MISSING}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        name = self._name(key, version)
-        return _is_hit(self._call(lambda db: db.get(name)))
+        return self._has(self._name(key, version))
 
     def set(self, key: Any, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         raise_worst(self._put_all({key: value}, timeout, version).values())
@@ -132,9 +130,7 @@ class LatitudeCache(BaseCache):
             return self.delete(key, version)
         name = self._name(key, version)
         # The node would also extend an entry with a bad signature.
-        return self._call(
-            lambda db: _is_hit(db.get(name)) and (db.persist(name) if ttl is None else db.touch(name, ttl))
-        )
+        return self._has(name) and self._call(lambda db: db.persist(name) if ttl is None else db.touch(name, ttl))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         """The node adds integers of 64 bits, so their callers never conflict. Other numbers are pickles."""
@@ -149,7 +145,7 @@ class LatitudeCache(BaseCache):
             if _is_plain_integer(delta):
                 operation = ops.add(name, delta)
                 operation.counter_add.must_exist = True
-                [result] = db.batch([operation])
+                [result] = self._write(db, [(name, operation)])
                 if isinstance(result, Written):
                     if not result.applied:
                         raise ValueError(missing)
@@ -163,14 +159,13 @@ class LatitudeCache(BaseCache):
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         name = self._name(key, version)
-        existed = _is_hit(self._call(lambda db: db.get(name)))
+        existed = self._has(name)
         # Also after a miss, because another region may have the key.
-        self._call(lambda db: db.delete(name))
+        self._delete([name])
         return existed
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        deletes = [ops.delete(self._name(key, version)) for key in keys]
-        self._call(lambda db: run_all(db, deletes))
+        self._delete([self._name(key, version) for key in keys])
 
     def clear(self) -> None:
         """Deletes the entries with this cache's `KEY_PREFIX`. It can miss the latest writes of other processes."""
@@ -199,10 +194,10 @@ class LatitudeCache(BaseCache):
             self.delete_many(data, version)
             return {}
         entries = ((self._name(key, version), value) for key, value in data.items())
-        puts = [ops.put(name, _dumps(name, value), ttl=ttl) for name, value in entries]
+        puts = [(name, ops.put(name, _dumps(name, value), ttl=ttl)) for name, value in entries]
 
         def put(db: Client) -> dict[Any, LatitudeError]:
-            results = zip(data, db.batch(puts), strict=True)
+            results = zip(data, self._write(db, puts), strict=True)
             errors = {key: result for key, result in results if isinstance(result, LatitudeError)}
             raise_worst(error for error in errors.values() if error.reason != "VALUE_TOO_LARGE")
             return errors
@@ -210,6 +205,37 @@ class LatitudeCache(BaseCache):
         if too_large := self._call(put):
             self.delete_many(too_large, version)
         return too_large
+
+    def _has(self, name: bytes) -> bool:
+        return (data := self._read_one(name)) is not None and _is_trusted(name, data)
+
+    def _read_one(self, name: bytes) -> bytes | None:
+        return self._read([name], lambda db, _: [db.get(name)]).get(name)
+
+    def _read(
+        self, names: Iterable[bytes], read: Callable[[Client, Iterable[bytes]], list[Entry]]
+    ) -> dict[bytes, bytes | None]:
+        """Omits the values that this process has deleted or replaced, which a new session may still read."""
+        keyspace = _shared.keyspace(self._url, "cache")
+        # A write that overlaps the read must not turn it into a miss.
+        times = {name: keyspace.written_at(name) for name in names}
+        entries = self._call(lambda db: read(db, times))
+        return {entry.key: entry.value for entry in entries if entry.version and entry.version.time >= times[entry.key]}
+
+    def _delete(self, names: list[bytes]) -> None:
+        def delete(db: Client) -> None:
+            results = self._write(db, [(name, ops.delete(name)) for name in names])
+            raise_worst(result for result in results if isinstance(result, LatitudeError))
+
+        self._call(delete)
+
+    def _write(self, db: Client, writes: list[tuple[bytes, ops.Operation]]) -> list[Entry | Written | LatitudeError]:
+        """Runs a batch, and remembers its versions for `_read`."""
+        keyspace = _shared.keyspace(self._url, "cache")
+        results = db.batch(operation for _, operation in writes)
+        for (name, _), result in zip(writes, results, strict=True):
+            keyspace.remember(name, result)
+        return results
 
     def _call[T](self, requests: Callable[[Client], T]) -> T:
         """Sends requests in the Latitude session of the process, and replaces that session if it is blocked.

@@ -98,6 +98,16 @@ test("a call is repeated after the client has given up its session", async () =>
   batch.mockRestore();
 });
 
+test("a read that overlaps a write of its key is no miss", async () => {
+  const store = makeStore();
+  await store.set("overlap", "old");
+  const entry = await db.get("/overlap");
+  const batch = vi.spyOn(Object.getPrototypeOf(db), "batch");
+  batch.mockImplementationOnce(async () => (await store.set("overlap", "new"), [entry]));
+  expect([await store.get("overlap"), await store.get("overlap")]).toEqual(["old", "new"]);
+  batch.mockRestore();
+});
+
 describe("during an outage", async () => {
   const server = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
   await once(server, "listening");

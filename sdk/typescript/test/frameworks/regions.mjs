@@ -8,7 +8,7 @@ import { after, test } from "node:test";
 import { callbackify } from "node:util";
 
 import session from "express-session";
-import { connect } from "latitude";
+import { Client, connect } from "latitude";
 import { LatitudeStore } from "latitude/express";
 import { KeyvLatitude } from "latitude/keyv";
 import * as testing from "latitude/testing";
@@ -99,6 +99,12 @@ test("with a causal store and no token, such a user loses the login or a change"
 test("the site works in a cut, and no logout is undone", limit, async (t) => {
   const [resident, ...racers] = await users(3, () => settled(sites));
   const [changer, wrongRacers] = await Promise.all([settled(sites), users(2, () => settled(withOneKey))]);
+  const moving = new KeyvLatitude({ url: cluster.url("ap"), timeoutMs: PATIENT_MS });
+  toStop.push(() => moving.disconnect());
+  const cached = ["deleted", "kept", "replaced"];
+  await moving.setMany(cached.map((key) => ({ key, value: "old" })));
+  const inEu = clients.eu.session().keyspace("keyv");
+  for (const key of cached) await eventually(async () => assert((await inEu.get(`/${key}`)).exists));
   await cluster.cut("ap");
   const { eu } = sites;
   // With the default timeout, which a blocked session must wait for. Each step can be repeated on a busy machine.
@@ -118,6 +124,16 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
     ended.push(old.copy(LOGIN));
     await cache.set("k", "v");
     assert.deepEqual([await cache.get("k"), await cache.delete("k"), await cache.get("k")], ["v", true, undefined]);
+  });
+
+  await t.test("in a new session beyond the cut, the cache misses what it has deleted or replaced", async (t) => {
+    await Promise.all([moving.delete("deleted"), moving.set("replaced", "new")]);
+    // As after the loss of its node, the store continues in a new session in `eu`.
+    t.mock.method(Client.prototype, "keyspace", () => inEu);
+    assert.deepEqual(await moving.getMany(cached), [undefined, "old", undefined]);
+    assert.deepEqual(await Array.fromAsync(moving.iterator()), [["kept", "old"]]);
+    await moving.set("replaced", "newer");
+    assert.equal(await moving.get("replaced"), "newer");
   });
 
   const beyond = async () => {
