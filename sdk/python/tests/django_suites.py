@@ -512,6 +512,14 @@ class Logins(SimpleTestCase):
             with override_settings(MIDDLEWARE=paths):
                 self.assertEqual(self.level_of_a_store(), level)
 
+    def test_logins_have_the_level_of_the_url_but_at_least_causal(self) -> None:
+        for given, level in ("eventual", "causal"), ("sequential", "sequential"), ("strict", "strict"):
+            with override_settings(LATITUDE_SESSION_URL=f"{URL}?level={given}"):
+                cookies: dict[str, str] = {}
+                for name in "ada", "ben":
+                    self.visit(cookies, name=name)
+                self.assertEqual((self.visit(cookies).content, self.level_of_a_store()), (b"ben", level))
+
     def test_wrong_settings_name_their_remedy(self) -> None:
         with override_settings(MIDDLEWARE=[DJANGO_MIDDLEWARE]):
             self.assertRaisesMessage(ImproperlyConfigured, f"replace {DJANGO_MIDDLEWARE}", self.visit, {})

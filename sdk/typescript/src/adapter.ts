@@ -60,11 +60,13 @@ export class Database {
     this.#valueLimit = valueLimit;
   }
 
-  /**
-   * A handle with the client's own session. After a failure, or the loss of the cluster, the next call connects again.
-   * The default level is that of the URL, or else causal.
-   */
-  async open(level = this.#defaults.level): Promise<Client> {
+  /** That of the URL, or else causal. */
+  get level(): Level {
+    return this.#defaults.level;
+  }
+
+  /** A handle with the client's own session. After a failure, or the loss of the cluster, the next call connects again. */
+  async open(level = this.level): Promise<Client> {
     const shared = clients.get(this.#name) ?? { writes: new OwnWrites(), users: new Set(), addresses: this.#addresses };
     clients.set(this.#name, shared);
     shared.users.add(this);

@@ -9,6 +9,7 @@ import { invalid } from "./errors.js";
 import { Logins } from "./express/logins.js";
 import { LoginStore } from "./express/store.js";
 import { type Site, Visit } from "./express/visit.js";
+import type { Level } from "./options.js";
 
 const TTL_MS = 86_400_000;
 
@@ -29,6 +30,8 @@ export interface MiddlewareOptions extends Omit<SessionOptions, "store"> {
 /** Stores logins in the keyspace `logins`, or in that of the URL. It connects at the first call. */
 export class LatitudeStore extends LoginStore {
   readonly #database: Database;
+  /** The level of a site with the middleware. */
+  readonly #level: Level;
   readonly #ttlMs: number;
   #hasMiddleware = false;
 
@@ -37,6 +40,8 @@ export class LatitudeStore extends LoginStore {
     super(ttlMs);
     this.#ttlMs = ttlMs;
     this.#database = new Database({ ...options }, "logins");
+    // An eventual read ignores the user's token.
+    this.#level = this.#database.level === "eventual" ? "causal" : this.#database.level;
   }
 
   /**
@@ -51,7 +56,7 @@ export class LatitudeStore extends LoginStore {
     // Invalid options fail now, and not in each request. Only the checks are needed, so the middleware is discarded.
     session({ ...options, store: this });
     this.#hasMiddleware = true;
-    const site: Site = { database: this.#database, ttlMs: this.#ttlMs, options, endsLogin };
+    const site: Site = { database: this.#database, level: this.#level, ttlMs: this.#ttlMs, options, endsLogin };
     return (req, res, next) => new Visit(site, req).serve(res, next);
   }
 
@@ -63,7 +68,7 @@ export class LatitudeStore extends LoginStore {
   /** @internal */
   protected run<T>(call: (logins: Logins) => Promise<T>): Promise<T> {
     // Without a token, only strict shows a user's last save. Beside the middleware's causal saves, it would not.
-    return call(new Logins(this.#database, this.#hasMiddleware ? "causal" : "strict"));
+    return call(new Logins(this.#database, this.#hasMiddleware ? this.#level : "strict"));
   }
 }
 

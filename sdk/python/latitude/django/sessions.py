@@ -3,9 +3,9 @@
 A login has two keys, and exists only if both do. `ID/alive` is put once, and after that only touched or deleted. A
 touch never undoes a delete, so a save in one region cannot undo a logout in another. `ID/data` has the content.
 
-Calls are causal. A second cookie carries the user's Latitude session, so that each region shows the user's writes.
-If a region lacks them, the login is an error there. Only a logout or a new login continues in a new Latitude session.
-A site without this module's middleware has no such cookie, so its calls are strict.
+Calls are causal, unless the URL has a stronger level. A second cookie carries the user's Latitude session, so that each
+region shows the user's writes. If a region lacks them, the login is an error there. Only a logout or a new login
+continues in a new Latitude session. A site without this module's middleware has no such cookie, so it is strict.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ from django.utils.module_loading import import_string
 from .. import ops
 from .._blocking import Client
 from ..errors import LatitudeError
-from ..results import Entry
+from ..results import Entry, Level
 from . import _shared
 from ._shared import run_all
 
@@ -190,7 +190,9 @@ class SessionStore(SessionBase):
         if not (url := getattr(settings, "LATITUDE_SESSION_URL", None)):
             raise ImproperlyConfigured("set LATITUDE_SESSION_URL to a URL such as latitude://127.0.0.1:7400")
         keyspace = _shared.keyspace(url, "logins")
-        logins = keyspace.db.keyspace(keyspace.name, level="causal" if self._has_middleware else "strict")
+        # An eventual read ignores the user's token.
+        level: Level = "causal" if keyspace.level == "eventual" else keyspace.level
+        logins = keyspace.db.keyspace(keyspace.name, level=level if self._has_middleware else "strict")
         if may_drop_token and self._failure is not None and self._failure.blocks_session:
             # The load has waited for it already.
             self._token = ""

@@ -9,6 +9,7 @@ import type { NextFunction, Request, Response } from "express";
 import session, { type Cookie, type SessionData, type SessionOptions } from "express-session";
 
 import type { Database } from "../adapter.js";
+import type { Level } from "../options.js";
 import { real } from "../wait.js";
 import { warn } from "../warn.js";
 import { Logins } from "./logins.js";
@@ -21,6 +22,7 @@ const LATE_SAVE = "a session was saved after the headers, so another region may 
 /** The settings of a middleware. */
 export interface Site {
   database: Database;
+  level: Level;
   ttlMs: number;
   options: SessionOptions & { name: string; resave: boolean; saveUninitialized: boolean };
   endsLogin(this: void, req: Request): boolean;
@@ -59,7 +61,7 @@ export class Visit extends LoginStore {
     // cookie-parser sets `req.secret`.
     this.#secrets = [site.options.secret || ((req as { secret?: string }).secret ?? [])].flat();
     this.#sentToken = verifiedToken(req.headers.cookie, this.#tokenName, this.#secrets);
-    this.#logins = new Logins(site.database, "causal", this.#sentToken);
+    this.#logins = new Logins(site.database, site.level, this.#sentToken);
   }
 
   /** Runs express-session with this store. */

@@ -105,6 +105,20 @@ test("express-session does not repeat a save", async () => {
   mock.restoreAll();
 });
 
+test("logins have the level of the URL, but at least causal", async (t) => {
+  for (const [query, level] of [["", "causal"], ["?level=eventual", "causal"], ["?level=sequential", "sequential"], ["?level=strict", "strict"]]) {
+    const chosen = await open({}, undefined, { url: url + query });
+    const user = await loggedIn(chosen);
+    const puts = t.mock.method(Client.prototype, "put").mock;
+    await user.sees(chosen, "/add/tea", "ada tea");
+    assert.equal((await puts.calls[0].result).receipt.level, level);
+    puts.restore();
+    const old = user.copy();
+    await user.sees(chosen, "/logout", "bye");
+    await old.sees(chosen, "/", "anonymous");
+  }
+});
+
 describe("a blocked token", () => {
   /** Until the end of the test, the method fails in every session that has a token. */
   function block(t, name) {
