@@ -15,6 +15,8 @@ use super::process::Ended;
 
 /// The number of tests whose durations the summary shows.
 const SLOWEST: usize = 20;
+/// The lines of a failed test's output that the summary repeats. A shortened log may have only its end.
+const FAILURE_LINES: usize = 15;
 
 /// The results of the tests of one program.
 #[derive(Default)]
@@ -118,10 +120,22 @@ impl Outcome {
         println!("{verdict:<6} {:>6.1} s  {name} ({tests} tests)", took.as_secs_f32());
     }
 
-    /// One line for each failed test, or for the program if it failed outside its tests.
+    /// The last lines that a failed test has printed, each indented on a new line.
+    fn printed_by(&self, test: &str) -> String {
+        let heading = format!("---- {test} stdout ----");
+        let lines = self.output.lines().skip_while(|line| *line != heading).skip(1);
+        let lines =
+            lines.take_while(|line| !line.ends_with(" stdout ----") && *line != "failures:");
+        let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
+        let last = &lines[lines.len().saturating_sub(FAILURE_LINES)..];
+        last.iter().flat_map(|line| ["\n      ", line]).collect()
+    }
+
+    /// One entry for each failed test, or for the program if it failed outside its tests.
     fn failures(&self) -> Vec<String> {
         let Self { name, failure: Some(failure), report, .. } = self else { return Vec::new() };
-        let failed = report.failed.iter().map(|test| format!("{name}::{test}"));
+        let failed =
+            report.failed.iter().map(|test| format!("{name}::{test}{}", self.printed_by(test)));
         let unfinished =
             report.unfinished.iter().map(|test| format!("{name}::{test}: unfinished: {failure}"));
         let lines: Vec<_> = failed.chain(unfinished).collect();
@@ -173,18 +187,13 @@ mod tests {
 
     /// The summary of a failed program that runs the tests `a` to `e` on two threads.
     fn summarize(stdout: &[(u64, &str)], stderr: &str) -> String {
+        let output = stdout.iter().flat_map(|(_, line)| [line, "\n"]).collect();
         let stdout =
             stdout.iter().map(|(time, line)| (Duration::from_secs(*time), line.to_string()));
         let ended = Ended { status: None, stdout: stdout.collect(), stderr: stderr.into() };
         let report = Report::read(&ended, &["a", "b", "c", "d", "e"].map(String::from), 2);
         let failure = Some("killed".into());
-        summary(&[Outcome {
-            name: "p".into(),
-            failure,
-            report,
-            took: Duration::ZERO,
-            output: String::new(),
-        }])
+        summary(&[Outcome { name: "p".into(), failure, report, took: Duration::ZERO, output }])
     }
 
     #[test]
@@ -196,6 +205,10 @@ mod tests {
             (60, "test a has been running for over 60 seconds"),
             (70, "test a ... ok"),
             (75, "test e ... FAILED"),
+            (75, "---- e stdout ----"),
+            (75, "Error: broken"),
+            (75, ""),
+            (75, "failures:"),
             (75, "test result: FAILED. 3 passed; 1 failed; 1 ignored"),
         ];
         let expected = "
@@ -213,6 +226,7 @@ skipped:
 
 failed:
   p::e
+      Error: broken
 
 2 passed, 1 failed";
         let stderr = "skipped: d: one: no curl\nskipped: d: two: no curl\nqueued: e: 67000\n";
