@@ -216,7 +216,9 @@ pub(crate) enum RowError {
         format: RowFormat,
     },
     /// There is no tab between key and value.
-    #[error("the line has no tab: write KEY<TAB>VALUE, or skip comment lines with --comment")]
+    #[error(
+        "the line has no tab: write KEY<TAB>VALUE, skip comments with --comment, or read a table with --key-column"
+    )]
     NoTab,
     /// There is more than one tab.
     #[error(

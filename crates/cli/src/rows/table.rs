@@ -86,7 +86,7 @@ pub(crate) enum HeaderError {
     },
     /// A TSV file begins with `key`, `value`, which an export of 0.6.0 can have as a row.
     #[error(
-        "its first row is either a header or the key \"key\": for a header, pass --key-column key --value value; for \
+        "the row key<TAB>value is either a header or data: for a header, pass --key-column key --value value; for \
          a key, write it as \\x6bey"
     )]
     RowOrHeader,

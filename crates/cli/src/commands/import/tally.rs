@@ -198,7 +198,7 @@ mod tests {
 4 rows written, 1 with an unknown outcome (run the import again), 2 not written, 1 malformed
         1  UNREACHABLE, first at line 6: no node answers (rows.tsv:6)
         2  VALUE_TOO_LARGE, first at line 3: the value of line 3 is too large (rows.tsv:3)
-        1  LINE_TABS, first at line 5: the line has no tab: write KEY<TAB>VALUE, or skip comment lines with --comment (rows.tsv:5)
+        1  LINE_TABS, first at line 5: the line has no tab: write KEY<TAB>VALUE, skip comments with --comment, or read a table with --key-column (rows.tsv:5)
 stopped after line 9: later lines were not attempted"
         );
         let json = tally.json();
