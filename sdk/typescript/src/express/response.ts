@@ -109,6 +109,8 @@ function beforeHeaders(res: Response, prepare: Hooks["prepareHeaders"], fail: (e
       const prepared = isFirst && name !== "end" ? prepare() : undefined;
       if (prepared) wait(prepared).catch(fail);
       if (!queue) return send(...args);
+      // The handler cannot see an end that is queued. A write after it would be an "error" event, which ends the process.
+      if (queue.at(-1)?.name === "end") return name === "write" ? false : res;
       // Middleware that asks Node itself whether the headers are sent calls `writeHead` before each write.
       if (isFirst || name !== "writeHead") queue.push({ name, run: () => send(...args) });
       if (name !== "write") return res;

@@ -381,6 +381,7 @@ describe("on one node", { concurrency: true, timeout: 240_000 }, () => {
   /** Each way to send the headers before the end, and its text. */
   const streams = {
     write: [(res) => (res.write("o"), res.end("k")), "ok"],
+    heartbeat: [(res) => (res.write("o"), res.end("k"), res.writableEnded || res.write(":")), "ok"],
     callback: [(res) => res.write("o", () => res.end("k")), "ok"],
     writeHead: [(res) => res.writeHead(404, { "Content-Length": 2 }).end("no"), "404 no"],
     flushHeaders: [(res) => (res.flushHeaders(), res.end(`${res.headersSent}`)), "true"],
