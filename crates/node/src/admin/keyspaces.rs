@@ -63,7 +63,12 @@ pub(crate) async fn plan_keyspace(
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
     let options = options::of_new(request)?;
-    options::check_level(&options, &cluster.catalog.current())?;
+    if options::check_level(&options, &cluster.catalog.current()).is_err() {
+        // This node may not have heard of the feature level yet.
+        let directory = meta::newest_with_quorum(&kv.replicas).await?;
+        meta::check_founded(&directory)?;
+        options::check_level(&options, &directory)?;
+    }
     let homes = homes::of_new(cluster, &request.homes, &options)?;
     let points = homes::with_bounds(between_groups(&split_at(request)?, &options), &homes);
     let policy = match request.place.as_slice() {

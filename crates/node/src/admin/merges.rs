@@ -29,6 +29,7 @@ pub(crate) async fn merge(
     let mut reply = v1::MergeRangesReply::default();
     loop {
         let directory = meta::newest_with_quorum(&kv.replicas).await?;
+        meta::check_founded(&directory)?;
         if let Some(why) = why_unavailable(&directory) {
             return Err(Error::new(Reason::NotEnabled, why).with_remedy());
         }

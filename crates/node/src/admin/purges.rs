@@ -10,6 +10,7 @@ use crate::kv::{Kv, meta};
 pub(crate) async fn purge(kv: &Kv, request: &v1::PurgeRequest) -> Result<v1::PurgeReply, Error> {
     let (time, directory) =
         (kv.host.clock.estimate(), meta::newest_with_quorum(&kv.replicas).await?);
+    meta::check_founded(&directory)?;
     if directory.enabled_level() < RELEASE_0_7_LEVEL {
         return Err(Error::new(
             Reason::NotEnabled,

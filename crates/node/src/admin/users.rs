@@ -192,6 +192,7 @@ pub(super) fn check_tokens_can_expire(directory: &Directory) -> Result<(), Error
     if directory.enabled_level() >= RELEASE_0_7_LEVEL {
         return Ok(());
     }
+    meta::check_founded(directory)?;
     Err(invalid(format!(
         "a token with an expiry needs feature level {RELEASE_0_7_LEVEL}: upgrade every node, and run `latitude admin \
          upgrade finish`"

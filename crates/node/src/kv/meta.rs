@@ -21,9 +21,9 @@ use super::Kv;
 use crate::cluster::Cluster;
 use crate::cluster::catalog::meta_keyspace;
 use crate::cluster::startup::StartupPhase;
-use crate::kv::quorum;
 use crate::kv::router::{id_to_wire, parse, route_boxed};
 use crate::kv::write_ids::OwnId;
+use crate::kv::{lookup, quorum};
 use crate::replica::Replicas;
 
 /// The timeout of a write whose caller gives no deadline.
@@ -294,6 +294,12 @@ pub(crate) async fn newest(
 /// Like [`newest`], but stops waiting as soon as [`quorum::check_meta`] fails.
 pub(crate) async fn newest_with_quorum(replicas: &Replicas) -> Result<Arc<Directory>, Error> {
     refresh(replicas, Instant::now(), quorum::check_meta).await
+}
+
+/// Fails with an error that clients retry, until the founder has written its last record. Before that, the directory may
+/// lack the cluster's feature level.
+pub(crate) fn check_founded(directory: &Directory) -> Result<(), Error> {
+    directory.keyspace(lookup::DEFAULT, None).map(drop).map_err(|_| StartupPhase::Founding.error())
 }
 
 async fn refresh(

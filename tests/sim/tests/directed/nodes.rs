@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::command::Operation;
 use latitude_client::wire::reply::Result as Outcome;
 use latitude_client::wire::{self, Command, CreateKeyspaceRequest, NodeState, Put};
-use latitude_client::{Admin, Level, NodeId};
+use latitude_client::{Admin, Level, NodeId, Reason};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::{KEYSPACE, Workload};
 use latitude_sim::{ClientHost, Cluster, Layout};
@@ -83,6 +83,36 @@ fn one_name_for_all_machines_makes_one_cluster() {
         ensure!(nodes.iter().filter(|node| node.live).count() == 3, "{nodes:?}");
         Ok(())
     });
+}
+
+/// A node answers calls before the founder has written the feature level.
+#[test]
+fn a_new_cluster_never_asks_for_an_upgrade() {
+    let mut cluster = Cluster::new(Layout::coarse(94));
+    let calls = [true, false].map(|creates| {
+        cluster.start_client(Duration::from_secs(30), move |host| async move {
+            let admin = host.client.admin();
+            let keyspace = CreateKeyspaceRequest {
+                name: "kept".into(),
+                keep_changes_ms: 60_000,
+                ..Default::default()
+            };
+            let purge = wire::PurgeRequest { status_only: true, ..Default::default() };
+            loop {
+                let result = match creates {
+                    true => admin.create_keyspace(keyspace.clone()).await.map(drop),
+                    false => admin.purge(purge.clone()).await.map(drop),
+                };
+                let Err(error) = result else { return Ok(()) };
+                ensure!(error.reason != Reason::NotEnabled && host.now() < WITHIN, "{error}");
+                sleep(Duration::from_millis(20)).await;
+            }
+        })
+    });
+    cluster.init().unwrap();
+    for call in &calls {
+        cluster.await_client(call, WITHIN).unwrap().unwrap();
+    }
 }
 
 /// A cluster of one node grows to three, including the meta range, and continues without the first node.
