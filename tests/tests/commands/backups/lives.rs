@@ -56,9 +56,7 @@ async fn hidden_content_is_saved_and_exported_only_once_a_refresh_brings_it_back
     until_exported(&eu, "carts", &["jam", "milk", "tea"]).await?;
     let (target, _node) = new_cluster(&eu, "target").await?;
     let at = moment(&during)?;
-    target
-        .exits(1, &format!("restore place -k carts --as during --place spread --at {at}"))
-        .await?;
+    target.ok(&format!("restore place -k carts --as during --place spread --at {at}")).await?;
     until_exported(&target, "during", &["jam"]).await?;
     target.ok("restore place -k carts --place spread").await?;
     until_exported(&target, "carts", &["jam", "milk", "tea"]).await?;
