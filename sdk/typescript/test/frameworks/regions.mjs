@@ -132,8 +132,11 @@ test("the site works in a cut, and no logout is undone", limit, async (t) => {
     t.mock.method(Client.prototype, "keyspace", () => inEu);
     assert.deepEqual(await moving.getMany(cached), [undefined, "old", undefined]);
     assert.deepEqual(await Array.fromAsync(moving.iterator()), [["kept", "old"]]);
-    await moving.set("replaced", "newer");
-    assert.equal(await moving.get("replaced"), "newer");
+    // This write loses to the one in `ap`, and is a miss too, until the clock of `eu` has passed that version.
+    await eventually(async () => {
+      await moving.set("replaced", "newer");
+      assert.equal(await moving.get("replaced"), "newer");
+    });
   });
 
   const beyond = async () => {
