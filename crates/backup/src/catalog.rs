@@ -4,13 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use latitude_client::{Timestamp, wire};
 use prost::Message;
 
-use crate::format::{DataFile, Digest, Manifest, Moments, unseal};
+use crate::format::{DataFile, Digest, Manifest, Moments, Undecided, unseal};
+use crate::gaps::omitted_transaction;
 use crate::place::{DATA, FIRST, LATEST, MANIFESTS, Place, manifest_name, number_of};
-use crate::{Damage, Error, Result, omitted_transaction};
+use crate::{Damage, Error, Result};
 
 /// The number of manifests that are read at the same time.
 const READS: usize = 8;
@@ -34,14 +36,14 @@ pub struct Catalog {
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) chain: u64,
+    cluster: Bytes,
     digest: Digest,
     moments: Option<Moments>,
     has_users: bool,
     keyspaces: Vec<String>,
     omitted: Vec<String>,
     gaps: Vec<String>,
-    /// The ids of the omitted transactions.
-    undecided: Vec<String>,
+    undecided: Vec<Undecided>,
     /// The data files, with the ids of their keyspaces.
     pub(crate) files: Vec<(u32, DataFile)>,
 }
@@ -79,14 +81,14 @@ pub struct Moment {
 /// A keyspace in a backup.
 #[derive(Clone, Debug)]
 pub struct SavedKeyspace {
+    /// Its id in the saved cluster.
+    pub id: u32,
     /// Its name, settings and range bounds.
     pub settings: wire::CreateKeyspaceRequest,
     /// Its changes, oldest first. The files may also have changes after the moment.
     pub files: Vec<DataFile>,
     /// Whether it was dropped before the next save, so that its last changes may be missing.
     pub dropped: bool,
-    /// The ids of the omitted transactions that write to it.
-    pub undecided: Vec<String>,
 }
 
 impl Catalog {
@@ -150,12 +152,12 @@ impl Catalog {
         if !manifest.recipients.is_empty() {
             self.recipients.insert(chain, manifest.recipients);
         }
-        let undecided = manifest.undecided.into_iter().map(|omitted| omitted.id).collect();
-        let gaps = manifest.gaps;
+        let (cluster, gaps, undecided) = (manifest.cluster_id, manifest.gaps, manifest.undecided);
         self.steps.insert(
             number,
             Step {
                 chain,
+                cluster,
                 digest,
                 moments,
                 has_users,
@@ -203,7 +205,7 @@ impl Catalog {
             let Some(moments) = step.moments else { continue };
             chain.keyspaces.clone_from(&step.keyspaces);
             chain.gaps.clone_from(&step.gaps);
-            chain.gaps.extend(step.undecided.iter().map(|id| omitted_transaction(id)));
+            chain.gaps.extend(step.undecided.iter().map(|of| omitted_transaction(&of.id)));
             match chain.moments.last_mut() {
                 Some(before) if before.to >= moments.from => before.to = moments.to,
                 _ => chain.moments.push(moments),
@@ -266,9 +268,27 @@ impl Catalog {
             .collect()
     }
 
-    /// The reasons why a moment of this backup may lack data, beside those in each [`SavedKeyspace`].
-    pub fn gaps(&self, moment: &Moment) -> &[String] {
-        &self.steps[&moment.manifest].gaps
+    /// The reasons why these keyspaces may lack data at a moment of this backup, beside [`SavedKeyspace::dropped`].
+    pub fn gaps(&self, moment: &Moment, keyspaces: &[SavedKeyspace]) -> Vec<String> {
+        let own = &self.steps[&moment.manifest];
+        // A write that the previous save lacked has arrived at an unknown time, so only the last moment surely has it.
+        let is_last = own.moments.is_some_and(|moments| moments.last() == moment.time);
+        let mut earlier = self.steps.range(..moment.manifest).map(|(_, step)| step);
+        let previous = earlier.rfind(|step| step.moments.is_some() && step.cluster == own.cluster);
+        let mut gaps = Vec::new();
+        for step in previous.filter(|_| !is_last).into_iter().chain([own]) {
+            let undecided = step
+                .undecided
+                .iter()
+                .filter(|of| keyspaces.iter().any(|saved| of.keyspaces.contains(&saved.id)))
+                .map(|of| omitted_transaction(&of.id));
+            for gap in step.gaps.iter().cloned().chain(undecided) {
+                if !gaps.contains(&gap) {
+                    gaps.push(gap);
+                }
+            }
+        }
+        gaps
     }
 
     /// Whether any chain is encrypted, even one whose manifests are damaged.
@@ -304,15 +324,11 @@ impl Catalog {
         let (last, _) = read_manifest(&self.place, manifest).await?;
         for keyspace in last.keyspaces {
             if is_wanted(&keyspace.settings.name) {
-                let undecided = last
-                    .undecided
-                    .iter()
-                    .filter(|omitted| omitted.keyspaces.contains(&keyspace.id));
                 let saved = SavedKeyspace {
+                    id: keyspace.id,
                     settings: keyspace.settings,
                     files: Vec::new(),
                     dropped: keyspace.dropped,
-                    undecided: undecided.map(|omitted| omitted.id.clone()).collect(),
                 };
                 keyspaces.insert(keyspace.id, saved);
             }

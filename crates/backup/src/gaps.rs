@@ -21,10 +21,10 @@ pub(crate) fn no_instant(cause: &str) -> String {
     format!("the backup may have the second of two close writes without the first: {cause}")
 }
 
-/// The gap of a transaction that a save has omitted.
-pub fn omitted_transaction(id: &str) -> String {
+/// The gap of a transaction that a save has omitted. A moment after that save may have its writes.
+pub(crate) fn omitted_transaction(id: &str) -> String {
     format!(
-        "the transaction {id} was waiting for a keyspace that was not saved, so the backup has none of its writes, \
+        "the transaction {id} was waiting for a keyspace that was not saved, so the backup may lack all its writes, \
          even if it has committed"
     )
 }

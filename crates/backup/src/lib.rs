@@ -40,7 +40,6 @@ pub use catalog::{Catalog, Chain, Moment, SavedKeyspace};
 pub use create::report::recorded_name;
 pub use create::{Backup, Options, Saved};
 pub use format::{Change, DataFile, Moments, Record};
-pub use gaps::omitted_transaction;
 pub use keys::Keys;
 pub use place::Place;
 pub use selection::Selection;

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use crate::create::steps::Steps;
 use crate::format::{KeyspaceStep, Manifest, Records, Undecided, seal};
+use crate::gaps::omitted_transaction;
 use crate::place::{DATA, LATEST, MANIFESTS, manifest_name};
 use crate::{Catalog, Error, Moments, Place, Record, Result, prune, verify};
 
@@ -20,6 +21,15 @@ fn time(ms: u64) -> Timestamp {
 
 /// Writes the chains. Each step has one record of the keyspace `k`, whose key is `key`.
 async fn place_with(key: &'static str, chains: &[Intervals<'_>]) -> (TempDir, Place) {
+    edited_place(key, chains, |_, _| {}).await
+}
+
+/// Like [`place_with`]. `edit` gets the number and the manifest of each step.
+async fn edited_place(
+    key: &'static str,
+    chains: &[Intervals<'_>],
+    edit: impl Fn(u64, &mut Manifest),
+) -> (TempDir, Place) {
     let dir = tempfile::tempdir().unwrap();
     let place = Place::open(dir.path().to_str().unwrap(), false, false, Place::TIMEOUT).unwrap();
     let mut number = 0;
@@ -33,7 +43,8 @@ async fn place_with(key: &'static str, chains: &[Intervals<'_>]) -> (TempDir, Pl
             let settings = wire::CreateKeyspaceRequest { name: "k".into(), ..Default::default() };
             let keyspaces = vec![KeyspaceStep { id: 16, settings, ..KeyspaceStep::default() }];
             let moments = interval.map(|(from, to)| Moments { from: time(from).0, to: time(to).0 });
-            let manifest = Manifest { keyspaces, moments, ..Manifest::default() };
+            let mut manifest = Manifest { keyspaces, moments, ..Manifest::default() };
+            edit(number, &mut manifest);
             steps.write(manifest, vec![records]).await.unwrap();
         }
         steps.finish().await.unwrap();
@@ -128,6 +139,46 @@ async fn a_time_selects_the_last_moment_of_its_millisecond_and_none_in_a_gap() {
     assert_eq!(at(20), Some((3, time(21).0 - 1)));
     assert_eq!(at(50), Some((5, time(50).0)));
     assert_eq!([at(9), at(31), at(39), at(51)], [None; 4]);
+}
+
+/// The reasons that a restore of the keyspace `k` names at a millisecond.
+async fn gaps_at(place: &Place, ms: u64) -> Vec<String> {
+    let catalog = Catalog::read(place).await.unwrap();
+    let moment = catalog.at(time(ms).unix_ms()).unwrap();
+    catalog.gaps(&moment, &catalog.keyspaces(moment.manifest, |_| true).await.unwrap())
+}
+
+#[tokio::test]
+async fn the_gaps_of_a_save_last_until_the_last_moment_of_the_next_save() {
+    let first = [Some((10, 20)), Some((20, 30)), None, Some((30, 40)), Some((40, 50))];
+    let (_dir, place) = edited_place("a", &[&first, &[Some((60, 70))]], |number, manifest| {
+        manifest.gaps = match number {
+            1 => vec!["n1".into(), "n2".into()],
+            2 => vec!["n2".into()],
+            5 => vec!["n3".into()],
+            _ => Vec::new(),
+        };
+    })
+    .await;
+    for (ms, gaps) in [(20, "n1 n2"), (30, "n2"), (39, "n2"), (45, "n3"), (69, "n3"), (70, "")] {
+        assert_eq!(gaps_at(&place, ms).await.join(" "), gaps, "at {ms}");
+    }
+}
+
+#[tokio::test]
+async fn an_omitted_transaction_is_named_for_its_keyspaces_until_the_next_save() {
+    let chain = [Some((10, 20)), Some((20, 30)), Some((30, 40))];
+    let (_dir, place) = edited_place("a", &[&chain], |number, manifest| {
+        if number == 1 {
+            let writing_to = |id: u32| Undecided { id: format!("t{id}"), keyspaces: vec![id] };
+            manifest.undecided = vec![writing_to(16), writing_to(17)];
+        }
+    })
+    .await;
+    for ms in [10, 20, 29] {
+        assert_eq!(gaps_at(&place, ms).await, [omitted_transaction("t16")], "at {ms}");
+    }
+    assert_eq!(gaps_at(&place, 30).await, [""; 0]);
 }
 
 #[tokio::test]

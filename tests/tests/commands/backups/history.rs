@@ -130,7 +130,14 @@ async fn every_listed_moment_equals_the_history_despite_splits_moves_and_kills()
         let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000)?
             .format(&Rfc3339)?;
         for (name, history) in KEYSPACES.iter().zip(&histories) {
-            cli.ok(&format!("restore place -k {name} --as {name}{number} --at {at}")).await?;
+            let restore = format!("restore place -k {name} --as {name}{number} --at {at}");
+            let output = cli.run(&restore, b"").await?;
+            // The saves are incomplete while a node is down, but they have every strict write.
+            let is_incomplete = String::from_utf8_lossy(&output.stderr).contains("incomplete: ");
+            ensure!(
+                output.status.code() == Some(i32::from(is_incomplete)),
+                "{restore}: {output:?}"
+            );
             let restored = cli.ok(&format!("export -k {name}{number}")).await?;
             let expected = rows_at(&history.concat(), unix_ms);
             ensure!(

@@ -56,7 +56,10 @@ async fn hidden_content_is_saved_and_exported_only_once_a_refresh_brings_it_back
     until_exported(&eu, "carts", &["jam", "milk", "tea"]).await?;
     let (target, _node) = new_cluster(&eu, "target").await?;
     let at = moment(&during)?;
-    target.ok(&format!("restore place -k carts --as during --place spread --at {at}")).await?;
+    // The complete save covers this moment too, but has the missing write only at a later one.
+    let restore = format!("restore place -k carts --as during --place spread --at {at}");
+    let (_, notes) = target.exits(1, &restore).await?;
+    ensure!(notes.contains("may lack recent causal and eventual writes"), "{notes}");
     until_exported(&target, "during", &["jam"]).await?;
     target.ok("restore place -k carts --place spread").await?;
     until_exported(&target, "carts", &["jam", "milk", "tea"]).await?;

@@ -1,8 +1,6 @@
 //! Chooses the moment, the keyspaces and the users of a restore, and checks that the cluster can take them.
 
-use std::collections::BTreeSet;
-
-use latitude_backup::{Catalog, Moment, SavedKeyspace, omitted_transaction};
+use latitude_backup::{Catalog, Moment, SavedKeyspace};
 use latitude_client::wire::Accounts;
 use latitude_client::{Client, Timestamp};
 
@@ -67,11 +65,8 @@ impl Plan {
                 where_to_find(catalog, name)
             )
         });
-        let undecided: BTreeSet<_> = keyspaces.iter().flat_map(|saved| &saved.undecided).collect();
-        let undecided = undecided.into_iter().map(|id| omitted_transaction(id));
-        let stored = catalog.gaps(&moment).iter().cloned();
-        let (gaps, warnings) =
-            (stored.chain(dropped).chain(undecided).collect(), omitted.collect());
+        let stored = catalog.gaps(&moment, &keyspaces).into_iter();
+        let (gaps, warnings) = (stored.chain(dropped).collect(), omitted.collect());
         for SavedKeyspace { settings, .. } in &mut keyspaces {
             if let Some(name) = &args.rename {
                 settings.name.clone_from(name);
