@@ -199,7 +199,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The backup in {{ $labels.place }} has missed its next save"
-          description: "Check its job. If it will not run again, use `latitude backup forget`."
+          description: "Check that its job runs, and that `latitude backup list` names no incomplete save. If it will not run again, use `latitude backup forget`."
       - alert: LatitudeConsumerFails
         expr: min by (job, consumer) (latitude_consumer_failing) == 1
         for: 5m

@@ -206,7 +206,7 @@ impl Backup {
         self.refresh_keyspaces().await?;
         if self.began.is_none() {
             // The report at the end repeats a lasting error.
-            Box::pin(self.reporter.report(&self.keyspaces, None)).await;
+            Box::pin(self.reporter.began(&self.keyspaces)).await;
         }
         let folded = folds::wait(&client, self.options.selection.clone(), self.options.timeout);
         self.saved.unfolded = self.read_during(folded).await??;
@@ -228,7 +228,8 @@ impl Backup {
         self.saved.undecided = self.undecided.iter().map(|omitted| omitted.id.clone()).collect();
         self.saved.gaps = self.gaps();
         self.saved.gaps.extend(self.saved.undecided.iter().map(|id| gaps::omitted_transaction(id)));
-        self.saved.unrecorded = Box::pin(self.reporter.report(&self.keyspaces, Some(to))).await;
+        let complete = self.saved.gaps.is_empty().then_some(to);
+        self.saved.unrecorded = Box::pin(self.reporter.saved(&self.keyspaces, complete)).await;
         Ok(Saved { moment: to, is_full, keyspaces, bytes, ..std::mem::take(&mut self.saved) })
     }
 

@@ -17,20 +17,25 @@ pub struct BackupRecord {
     pub keyspaces: Vec<KeyspaceId>,
     /// It has all changes up to this time. `None` until its first save is complete.
     pub moment: Option<Timestamp>,
-    /// The start of a full backup that is not complete.
+    /// The first report since `moment` of a full backup that begins, or of an incomplete save.
     pub began: Option<Timestamp>,
     /// The expected time between two saves. `None`: it has run once, and may never run again.
     pub every_ms: Option<u64>,
 }
 
 impl BackupRecord {
-    /// Records a save. Without a plan, the next one is expected after the same pause, and not before a day.
+    /// Records a complete save. Without a plan, the next one is expected after the same pause, and not before a day.
     pub fn saved(&mut self, moment: Timestamp, planned_ms: Option<u64>) {
         if self.moment >= Some(moment) {
             return;
         }
         let pause_ms = self.moment.map(|last| DAY_MS.max(moment.ms() - last.ms()));
         (self.moment, self.began, self.every_ms) = (Some(moment), None, planned_ms.or(pause_ms));
+    }
+
+    /// Records the start of a full backup, or an incomplete save. Neither resets its age.
+    pub fn attempted(&mut self, now: Timestamp, planned_ms: Option<u64>) {
+        (self.began, self.every_ms) = (self.began.or(Some(now)), planned_ms.or(self.every_ms));
     }
 
     /// The time from which its age counts.
@@ -85,6 +90,18 @@ mod tests {
         assert_eq!(overdue_at(saved_at(&[0], None)), Some(37));
         assert_eq!(overdue_at(saved_at(&[0, 1], None)), Some(38));
         assert_eq!(overdue_at(saved_at(&[0, 100, 100], None)), Some(251));
+    }
+
+    #[test]
+    fn a_backup_with_only_incomplete_saves_is_overdue_by_its_plan() {
+        for mut record in [saved_at(&[], None), saved_at(&[0], None)] {
+            record.attempted(at(0), None);
+            assert!(!record.is_overdue(at(1)));
+            for planned_ms in [Some(60_000), None] {
+                record.attempted(at(1), planned_ms);
+                assert!(record.is_overdue(at(1)));
+            }
+        }
     }
 
     #[test]

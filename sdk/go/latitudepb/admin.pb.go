@@ -9397,7 +9397,7 @@ type RecordBackupRequest struct {
 	// The backup's directory or bucket: 1 to 1024 bytes, without control characters.
 	Place       string   `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
 	KeyspaceIds []uint32 `protobuf:"varint,2,rep,packed,name=keyspace_ids,json=keyspaceIds,proto3" json:"keyspace_ids,omitempty"`
-	// The backup has all changes up to this commit timestamp. 0: a full backup begins.
+	// The backup has all changes up to this commit timestamp. 0: a full backup begins, or a save was incomplete.
 	Moment uint64 `protobuf:"fixed64,3,opt,name=moment,proto3" json:"moment,omitempty"`
 	// The planned time between two saves, or 0 if it is unknown.
 	EveryMs       uint64 `protobuf:"varint,4,opt,name=every_ms,json=everyMs,proto3" json:"every_ms,omitempty"`
@@ -9591,7 +9591,7 @@ func (x *ForgetBackupReply) GetFound() bool {
 type BackupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Place string                 `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
-	// Its newest moment, or 0 before its first save is complete.
+	// The moment of its last complete save, or 0 if it has none.
 	Moment uint64 `protobuf:"fixed64,2,opt,name=moment,proto3" json:"moment,omitempty"`
 	// The time since that moment, or since the first save began.
 	AgeMs uint64 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`

@@ -41,8 +41,13 @@ impl Reporter {
         }
     }
 
-    /// Reports a save, or without a moment the start of a full backup. Returns the error, which leaves the backup valid.
-    pub(super) async fn report(
+    /// Reports the start of a full backup. It may take longer than the planned interval, so the report has none.
+    pub(super) async fn began(&self, keyspaces: &[Followed]) -> Option<Error> {
+        self.send(keyspaces, None, None).await
+    }
+
+    /// Reports a save. An incomplete one has no `moment`, so that the age of the backup keeps growing.
+    pub(super) async fn saved(
         &mut self,
         keyspaces: &[Followed],
         moment: Option<Timestamp>,
@@ -50,14 +55,24 @@ impl Reporter {
         if self.reported.is_some_and(|reported| reported.elapsed() < EVERY_MIN) {
             return None;
         }
+        let error = self.send(keyspaces, moment, self.every).await;
+        self.reported = Some(Instant::now());
+        error
+    }
+
+    /// Returns the error, which leaves the backup valid.
+    async fn send(
+        &self,
+        keyspaces: &[Followed],
+        moment: Option<Timestamp>,
+        every: Option<Duration>,
+    ) -> Option<Error> {
         let request = wire::RecordBackupRequest {
             place: self.place.clone(),
             keyspace_ids: keyspaces.iter().map(|keyspace| keyspace.id).collect(),
             moment: moment.unwrap_or_default().0,
-            every_ms: self.every.unwrap_or_default().as_millis() as u64,
+            every_ms: every.unwrap_or_default().as_millis() as u64,
         };
-        let recorded = self.client.admin().record_backup(request).await;
-        self.reported = moment.map(|_| Instant::now());
-        recorded.err()
+        self.client.admin().record_backup(request).await.err()
     }
 }

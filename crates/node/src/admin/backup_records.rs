@@ -55,9 +55,10 @@ pub(crate) async fn record(
     let is_restart = moment == Timestamp::ZERO && known.moment.is_some();
     let keyspaces = if is_restart { known.keyspaces.clone() } else { keyspaces };
     let mut backup = BackupRecord { place, keyspaces, ..known };
+    let planned_ms = (every_ms > 0).then_some(every_ms);
     match moment {
-        Timestamp::ZERO => backup.began = backup.began.or(Some(now)),
-        _ => backup.saved(moment, (every_ms > 0).then_some(every_ms)),
+        Timestamp::ZERO => backup.attempted(now, planned_ms),
+        _ => backup.saved(moment, planned_ms),
     }
     meta::put(kv, &key::backup(&backup.place), backup.encode().into()).await?;
     kv.replicas.refresh_catalog().await;

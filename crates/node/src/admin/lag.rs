@@ -104,7 +104,7 @@ fn backup_warning(backup: &v1::BackupStatus) -> Option<String> {
     let (place, age, hold) = (&backup.place, span(backup.age_ms), hold_notice(backup.hold_left_ms));
     let raise = if backup.overdue { "" } else { "raise --keep-deletes above its interval, " };
     (backup.overdue || !hold.is_empty()).then(|| {
-        format!("the backup in {place} has saved nothing for {age}{hold}: run it, {raise}or remove its record with `latitude backup forget`")
+        format!("the backup in {place} has had no complete save for {age}{hold}: run it, {raise}or remove its record with `latitude backup forget`")
     })
 }
 

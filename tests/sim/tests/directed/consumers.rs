@@ -90,7 +90,7 @@ fn an_abandoned_backup_causes_warnings_and_holds_deletions_for_three_days() {
     play(layout(2, 1), split_at(&[]), async |script| {
         record_backup(script, "nightly", 60_000).await?;
         assert_eq!(tombstones_after_deleting(script, "first").await?, 1);
-        assert_warns(script, "the backup in nightly has saved nothing for 24 min:").await?;
+        assert_warns(script, "the backup in nightly has had no complete save for 24 min:").await?;
         script.on(|cluster| cluster.skip(70 * HOUR)).await;
         script.age("first").await?;
         assert_eq!(script.rows(1).await.deleted, 1);

@@ -36,10 +36,14 @@ async fn a_mistyped_keyspace_fails_a_backup_that_stays_usable() -> Result<()> {
         cli.exits(2, "backup verify place --output json").await?;
         std::fs::write(&path, whole)?;
         ensure!(cli.ok("export -k copy").await? == "k\tv\n");
-        ensure!(cli.json("admin status --wait 50s").await?["backups"][0]["moment"].is_string());
+        let recorded =
+            async || anyhow::Ok(cli.json("admin status --wait 50s").await?["backups"][0].clone());
+        let backup = recorded().await?;
+        ensure!(backup["place"].is_string() && backup["moment"].is_null(), "{backup}");
 
         // A mistyped exclusion omits nothing.
-        ensure!(cli.json("backup create place --exclude ordres").await?["full"] == false);
+        let complete = cli.json("backup create place --exclude ordres").await?;
+        ensure!(complete["full"] == false, "{complete}");
         cli.ok("backup verify place").await?;
 
         let mut follow =
@@ -48,6 +52,9 @@ async fn a_mistyped_keyspace_fails_a_backup_that_stays_usable() -> Result<()> {
             let saved: Value = serde_json::from_str(&follow.line().await?)?;
             ensure!(saved["incomplete"][0].is_string(), "{saved}");
         }
+        // The age of the backup still counts from its last complete save.
+        let backup = recorded().await?;
+        ensure!(backup["moment"] == complete["moment"], "{backup}");
         Ok(())
     })
     .await

@@ -25,7 +25,7 @@ struct ConsumerLabels {
 type Reading<T> = (&'static str, &'static str, fn(&T) -> u64);
 
 const BACKUP: [Reading<v1::BackupStatus>; 3] = [
-    ("backup_age_seconds", "Time since the newest moment of a backup", |backup| {
+    ("backup_age_seconds", "Time since the last complete save of a backup", |backup| {
         backup.age_ms / 1000
     }),
     ("backup_overdue", "Whether the next save of a backup is late", |backup| backup.overdue.into()),

@@ -10,7 +10,7 @@ use crate::text::date;
 /// A name and a value for each backup and each consumer.
 pub(super) fn fields(status: &StatusReply) -> impl Iterator<Item = (&'static str, String)> {
     let backups = status.backups.iter().map(|backup| {
-        let event = if backup.moment == 0 { "unfinished, began" } else { "saved" };
+        let event = if backup.moment == 0 { "no complete save, began" } else { "saved" };
         ("backup", format!("{}: {event} {} ago", backup.place, span(backup.age_ms)))
     });
     backups.chain(status.consumers.iter().map(|consumer| {

@@ -4664,7 +4664,7 @@ export type RecordBackupRequest = Message<"latitude.v1.RecordBackupRequest"> & {
   keyspaceIds: number[];
 
   /**
-   * The backup has all changes up to this commit timestamp. 0: a full backup begins.
+   * The backup has all changes up to this commit timestamp. 0: a full backup begins, or a save was incomplete.
    *
    * @generated from field: fixed64 moment = 3;
    */
@@ -4744,7 +4744,7 @@ export type BackupStatus = Message<"latitude.v1.BackupStatus"> & {
   place: string;
 
   /**
-   * Its newest moment, or 0 before its first save is complete.
+   * The moment of its last complete save, or 0 if it has none.
    *
    * @generated from field: fixed64 moment = 2;
    */
