@@ -2,7 +2,9 @@
 
 use clap::Args;
 use latitude_client::Admin;
-use latitude_client::wire::{BlockedMove, PlanReply, PlanRequest, PlannedMove, RegionReplicas};
+use latitude_client::wire::{
+    BlockedMove, NodeStatus, PlanReply, PlanRequest, PlannedMove, RegionReplicas,
+};
 use latitude_types::{NodeId, RangeId};
 use serde_json::{Value as Json, json};
 
@@ -43,14 +45,17 @@ pub(super) async fn run(
     });
     let plan = plan.await?;
     match output.format() {
-        Format::Text => output.line(&plan_text(&plan))?,
+        Format::Text => {
+            let nodes = admin.nodes().await?;
+            output.line(&plan_text(&plan, &nodes))?;
+        }
         Format::Json => output.json(&plan_json(&plan))?,
     }
     Ok(Exit::Success)
 }
 
-/// A plan as text: a table of moves, their total, and the blocked moves.
-fn plan_text(plan: &PlanReply) -> String {
+/// A plan as text: a table of moves, their total, the blocked moves, and the nodes whose repair may be still to come.
+fn plan_text(plan: &PlanReply, nodes: &[NodeStatus]) -> String {
     let is_new = |id: u32| plan.new_nodes.iter().find(|new| new.node == id);
     let to = |of: &PlannedMove| match is_new(of.to_node) {
         Some(new) => format!("{} (new, {})", node(of.to_node), new.region),
@@ -71,8 +76,12 @@ fn plan_text(plan: &PlanReply) -> String {
     let header = ["RANGE", "KEYSPACE", "REASON", "KIND", "FROM", "TO", "SIZE"];
     let replicas = plan.moves.iter().filter(|of| !of.leader);
     let bytes: u64 = replicas.clone().map(|of| of.bytes).sum();
+    let is_replaced = |id: u32| replicas.clone().any(|of| of.from_node == id);
+    let down: Vec<_> =
+        nodes.iter().filter(|of| !of.live && of.replicas > 0 && !is_replaced(of.node)).collect();
     let mut text = match plan.moves.len() {
-        0 => "Nothing would move.".to_string(),
+        0 if down.is_empty() => "Nothing would move.".to_string(),
+        0 => "Nothing would move now.".to_string(),
         _ => format!("{}\n\n", table(header, plan.moves.iter().map(row))),
     };
     let replicas = replicas.count() as u64;
@@ -83,6 +92,14 @@ fn plan_text(plan: &PlanReply) -> String {
     }
     for blocked in blocked_lines(&plan.blocked) {
         text += &format!("\ncannot move: {blocked}");
+    }
+    for of in down {
+        text += &format!(
+            "\n{} has not replied for {}, and has {}. A repair starts after --replace-after, if other nodes can take them.",
+            node(of.node),
+            span(of.silent_ms),
+            count(of.replicas.into(), "replica")
+        );
     }
     text.trim_end().into()
 }
@@ -157,8 +174,24 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_names_a_node_that_is_down_until_its_repair_is_planned() {
+        let up = NodeStatus { node: 1, live: true, replicas: 3, ..NodeStatus::default() };
+        let down = NodeStatus { node: 2, live: false, silent_ms: 10_100, ..up.clone() };
+        let nodes = [up, down];
+        assert_eq!(
+            plan_text(&PlanReply::default(), &nodes),
+            "\
+Nothing would move now.
+n2 has not replied for 10 s, and has 3 replicas. A repair starts after --replace-after, if other nodes can take them."
+        );
+        let repair = PlannedMove { from_node: 2, to_node: 4, ..PlannedMove::default() };
+        let plan = PlanReply { moves: vec![repair], ..PlanReply::default() };
+        assert!(!plan_text(&plan, &nodes).contains("has not replied"));
+    }
+
+    #[test]
     fn a_plan_shows_new_nodes_and_blocked_moves() {
-        assert_eq!(plan_text(&PlanReply::default()), "Nothing would move.");
+        assert_eq!(plan_text(&PlanReply::default(), &[]), "Nothing would move.");
         let one = PlannedMove {
             range_id: 7,
             keyspace: "users".into(),
@@ -181,7 +214,7 @@ mod tests {
             takes_ms: 10_100,
         };
         assert_eq!(
-            plan_text(&reply),
+            plan_text(&reply, &[]),
             "\
 RANGE  KEYSPACE  REASON   KIND     FROM  TO            SIZE
 r7     users     balance  replica  n1    n4 (new, eu)  3 MiB
