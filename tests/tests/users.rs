@@ -67,7 +67,8 @@ impl Secured {
         let cert = self.certs.client("root").0;
         let (code, out, err) =
             self.run(line, &[("LATITUDE_CERT", &cert.to_string_lossy())], stdin)?;
-        ensure!(code == 0, "{line}: {err}");
+        // On a loaded machine, a node may confirm a change too late.
+        ensure!(code == 0 || code == 1 && err.contains("not confirmed by"), "{line}: {err}");
         Ok(out)
     }
 

@@ -38,6 +38,7 @@ Exit codes:
      tokens, `admin audit` found replicas that differ, `admin status` found the cluster unhealthy,
      `admin node can-stop` found the node needed, `backup list` found damage,
      `admin settings` did not reach a node, `admin purge` left places that only you can clear,
+     `admin user` or `admin role` stored a restriction that a node has not confirmed,
      `--partial` or `salvage` left out keys, or
      `consumer list` found a consumer without progress. For `backup create`, `backup verify`,
      `restore` and `import`, it also means that the data is usable, but incomplete.

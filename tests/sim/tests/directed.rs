@@ -68,5 +68,6 @@ mod tokens;
 mod transaction_reads;
 mod transaction_workloads;
 mod transactions;
+mod users;
 mod waking;
 mod watches;

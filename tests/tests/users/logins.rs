@@ -171,8 +171,11 @@ async fn a_restart_does_not_renew_the_permissions_of_a_node_that_missed_a_drop()
     let root = [("LATITUDE_CERT", cert.as_str())];
     eventually("the others have a leader", async || it.root("admin user set ada --rate 9/s", ""))
         .await?;
-    let (code, _, note) = it.run("admin user drop ada", &root, "")?;
-    ensure!(code == 0 && note.contains(&format!("Not confirmed by n{id}.")), "{note}");
+    for line in ["user drop ada", "role create app --replace --allow read", "role drop app"] {
+        let (code, _, note) = it.run(&format!("admin {line}"), &root, "")?;
+        let nodes = note.split_once("not confirmed by").map_or("", |(_, nodes)| nodes);
+        ensure!(code == 1 && nodes.contains(&format!("n{id}")), "{line}: {note}");
+    }
     let is_expired = async || refused(call().await?, NoQuorum, "--permissions-max-age");
     eventually("the permissions expire", async || is_expired().await).await?;
     for _ in 0..2 {

@@ -301,20 +301,24 @@ impl Admin {
 
     /// Creates a role. With `replace`, overwrites an existing role, which affects all its users.
     pub async fn create_role(&self, role: v1::RoleGrant, replace: bool) -> Result<()> {
-        self.set_role(v1::SetRoleRequest { role: Some(role), remove: false, replace }).await
+        let request = v1::SetRoleRequest { role: Some(role), remove: false, replace };
+        self.change_role(request).await.map(drop)
     }
 
     /// Removes a role and revokes it from all users.
     pub async fn drop_role(&self, name: &str) -> Result<()> {
         let role = v1::RoleGrant { name: name.to_string(), ..v1::RoleGrant::default() };
-        self.set_role(v1::SetRoleRequest { role: Some(role), remove: true, replace: false }).await
+        let request = v1::SetRoleRequest { role: Some(role), remove: true, replace: false };
+        self.change_role(request).await.map(drop)
     }
 
-    async fn set_role(&self, request: v1::SetRoleRequest) -> Result<()> {
+    /// Like [`Admin::create_role`] and [`Admin::drop_role`], but the reply names the nodes that may still grant the
+    /// old rights.
+    pub async fn change_role(&self, request: v1::SetRoleRequest) -> Result<v1::SetRoleReply> {
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.set_role(request).await })
         });
-        reply.await.map(drop)
+        reply.await
     }
 
     /// Lists all users and roles.

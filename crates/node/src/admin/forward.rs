@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join_all};
+use futures::future::join_all;
 use latitude_directory::RangeRecord;
 use latitude_rpc::pb::v1::MissingNode;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
@@ -146,24 +146,11 @@ pub(crate) async fn broadcast<R, F>(
 where
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    let replies = broadcast_by_node(cluster, call).await;
-    replies.into_iter().filter_map(|(_, reply)| reply).collect()
-}
-
-/// Like [`broadcast`], but lists every other node, with its reply if it gave one.
-pub(crate) async fn broadcast_by_node<R, F>(
-    cluster: &Cluster,
-    call: impl Fn(AdminClient<Channel>) -> F,
-) -> Vec<(NodeId, Option<R>)>
-where
-    F: Future<Output = Result<Response<R>, Status>>,
-{
-    let nodes = cluster.other_nodes();
-    let mut calls = Vec::new();
-    for node in &nodes {
-        let admin = cluster.is_live(*node).then(|| admin_client(cluster, *node).ok()).flatten();
-        calls.push(OptionFuture::from(admin.map(|admin| timeout(BROADCAST_TIMEOUT, call(admin)))));
-    }
-    let replies = join_all(calls).await.into_iter();
-    nodes.into_iter().zip(replies.map(|reply| Some(reply?.ok()?.ok()?.into_inner()))).collect()
+    let others = cluster.other_nodes().into_iter().filter(|node| cluster.is_live(*node));
+    let replies = others.filter_map(|node| {
+        let admin = admin_client(cluster, node).ok()?;
+        Some(timeout(BROADCAST_TIMEOUT, call(admin)))
+    });
+    let replies = join_all(replies.collect::<Vec<_>>()).await;
+    replies.into_iter().flatten().flatten().map(Response::into_inner).collect()
 }

@@ -12,7 +12,7 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KEY_LEN_MAX, Level, NodeId, Rate};
 use tokio::time::Instant;
 
-use crate::admin::forward::broadcast_by_node;
+use crate::admin::forward::{call_nodes, forwarded};
 use crate::admin::invalid;
 use crate::auth::Auth;
 use crate::auth::login::{token_hash, token_id};
@@ -64,19 +64,21 @@ pub(crate) async fn set_user(
             bytes: (name == ANONYMOUS).then_some(ANONYMOUS_BYTES),
             ..User::default()
         },
-        (Change::Remove, None) => return Err(invalid(format!("there is no user {name:?}"))),
+        (Change::Remove, None) => {
+            return Err(absent(kv, format!("there is no user {name:?}")).await);
+        }
         (_, None) => return Err(missing()),
         (_, Some(known)) => known.clone(),
     };
     if change == Change::Remove {
         meta::delete(kv, &key::user(&name)).await?;
-        let unconfirmed_nodes = propagate_user(&kv.replicas, &name, None).await;
+        let unconfirmed_nodes = propagate(&kv.replicas).await;
         return Ok(v1::SetUserReply { unconfirmed_nodes, ..v1::SetUserReply::default() });
     }
     if change == Change::Alter && !request.roles.is_empty() {
         return Err(invalid("cannot alter the roles of a user: grant or revoke them".into()));
     }
-    let token = set_credentials(auth, &directory, &mut user, &request).await?;
+    let token = set_credentials(auth, kv, &directory, &mut user, &request).await?;
     for (limit, wire) in
         [(&mut user.operations, request.operations), (&mut user.bytes, request.bytes)]
     {
@@ -87,7 +89,8 @@ pub(crate) async fn set_user(
     for role in request.roles {
         if change == Change::Revoke {
             if !user.roles.remove(&role) {
-                return Err(invalid(format!("user {name:?} does not have the role {role:?}")));
+                let message = format!("user {name:?} does not have the role {role:?}");
+                return Err(absent(kv, message).await);
             }
         } else if directory.users().role(&role).is_some() {
             user.roles.insert(role);
@@ -99,13 +102,14 @@ pub(crate) async fn set_user(
     }
     write_user(kv, known, &user).await?;
     let user = Some(user_to_wire(&user));
-    let unconfirmed_nodes = propagate_user(&kv.replicas, &name, user.as_ref()).await;
+    let unconfirmed_nodes = propagate(&kv.replicas).await;
     Ok(v1::SetUserReply { user, token: token.unwrap_or_default(), unconfirmed_nodes })
 }
 
 /// Changes a user's credentials. Returns the new token, if one was requested.
 async fn set_credentials(
     auth: &Auth,
+    kv: &Kv,
     directory: &Directory,
     user: &mut User,
     request: &v1::SetUserRequest,
@@ -149,9 +153,9 @@ async fn set_credentials(
     for id in revoke_tokens {
         if !user.all_tokens().any(|hash| token_id(hash) == *id) {
             // Omit the id from the error: it may be the token itself, by mistake.
-            return Err(invalid(format!(
-                "user {name:?} has no token with this id: see `latitude admin user list`"
-            )));
+            let message =
+                format!("user {name:?} has no token with this id: see `latitude admin user list`");
+            return Err(absent(kv, message).await);
         }
         user.tokens.retain(|hash| token_id(hash) != *id);
         user.expiring_tokens.retain(|token| token_id(&token.hash) != *id);
@@ -200,30 +204,40 @@ pub(super) fn check_tokens_can_expire(directory: &Directory) -> Result<(), Error
 }
 
 /// Waits until all reachable nodes have loaded a change, so that it is enforced when the command returns. Returns the
-/// users that each other node has then.
-pub(super) async fn propagate(replicas: &Replicas) -> Vec<(NodeId, Option<v1::ListUsersReply>)> {
-    let others = broadcast_by_node(&replicas.cluster, |mut admin| async move {
-        admin.list_users(v1::ListUsersRequest {}).await
+/// nodes that have not confirmed it.
+pub(super) async fn propagate(replicas: &Replicas) -> Vec<u32> {
+    let cluster = &replicas.cluster;
+    let nodes = cluster.other_nodes();
+    let others = call_nodes(cluster, &nodes, |mut admin| async move {
+        admin.list_users(forwarded(v1::ListUsersRequest {})).await
     });
-    futures::join!(refresh_durably(replicas), others).1
+    let (refreshed, (_, missing)) = futures::join!(refresh_durably(replicas, true), others);
+    let own = cluster.node().ok().filter(|_| refreshed.is_err()).map(|node| node.0);
+    own.into_iter().chain(missing.iter().map(|missing| missing.node)).collect()
 }
 
-/// Propagates the change of a user, and returns the nodes that do not show its new state. A node also replies if it
-/// cannot reach the meta range.
-async fn propagate_user(replicas: &Replicas, name: &str, new: Option<&v1::User>) -> Vec<u32> {
-    let has_change =
-        |listed: &v1::ListUsersReply| listed.users.iter().find(|user| user.name == name) == new;
-    let mut nodes = propagate(replicas).await;
-    nodes.retain(|(_, listed)| !listed.as_ref().is_some_and(has_change));
-    nodes.into_iter().map(|(node, _)| node.0).collect()
+/// The error for the removal of a user, role or token that does not exist. The operator may be repeating a removal that
+/// some nodes had not confirmed.
+async fn absent(kv: &Kv, message: String) -> Error {
+    let unconfirmed = propagate(&kv.replicas).await;
+    let nodes: Vec<_> = unconfirmed.iter().map(|id| NodeId(*id).to_string()).collect();
+    invalid(match nodes.is_empty() {
+        true => format!("{message} (confirmed by every node)"),
+        false => format!("{message} (not confirmed by {})", nodes.join(", ")),
+    })
 }
 
 /// Loads the latest users and syncs the store. Entries are applied without a sync, so a node that restarted
 /// during a partition would otherwise not know that they were committed.
-async fn refresh_durably(replicas: &Replicas) {
-    replicas.refresh_catalog().await;
+async fn refresh_durably(replicas: &Replicas, needs_quorum: bool) -> Result<(), Error> {
+    if needs_quorum {
+        meta::newest_with_quorum(replicas).await?;
+    } else {
+        replicas.refresh_catalog().await;
+    }
     // A failed sync stops the node.
     let _ = replicas.host.committer.durable().await;
+    Ok(())
 }
 
 /// Creates, replaces or removes a role.
@@ -237,13 +251,13 @@ pub(crate) async fn set_role(
     let known = directory.users().role(&wire.name);
     if request.remove {
         if known.is_none() {
-            return Err(invalid(format!("there is no role {:?}", wire.name)));
+            let message = format!("there is no role {:?}", wire.name);
+            return Err(absent(kv, message).await);
         }
         // Delete the role first, so that its rights end immediately.
         meta::delete(kv, &key::role(&wire.name)).await?;
         revoke_from_all(kv, &directory, &wire.name).await?;
-        propagate(&kv.replicas).await;
-        return Ok(v1::SetRoleReply {});
+        return Ok(v1::SetRoleReply { unconfirmed_nodes: propagate(&kv.replicas).await });
     }
     if known.is_some() && !request.replace {
         return Err(invalid(format!(
@@ -257,8 +271,7 @@ pub(crate) async fn set_role(
         revoke_from_all(kv, &directory, &role.name).await?;
     }
     meta::replace(kv, known, &role).await?;
-    propagate(&kv.replicas).await;
-    Ok(v1::SetRoleReply {})
+    Ok(v1::SetRoleReply { unconfirmed_nodes: propagate(&kv.replicas).await })
 }
 
 /// Revokes a role from every user that has it.
@@ -282,9 +295,10 @@ async fn write_user(kv: &Kv, known: Option<&User>, user: &User) -> Result<(), Er
     meta::replace(kv, known, user).await
 }
 
-/// Lists all users and roles. The list is current if the meta range is reachable.
-pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Error> {
-    refresh_durably(replicas).await;
+/// Lists all users and roles. The list is current if the meta range is reachable. Otherwise a call that
+/// `confirms` a change for [`propagate`] fails.
+pub(crate) async fn list(replicas: &Replicas, confirms: bool) -> Result<v1::ListUsersReply, Error> {
+    refresh_durably(replicas, confirms).await?;
     let directory = replicas.cluster.catalog.current();
     let users = directory.users();
     Ok(v1::ListUsersReply {

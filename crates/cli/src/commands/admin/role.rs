@@ -2,12 +2,12 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use latitude_client::Admin;
-use latitude_client::wire::RoleGrant;
+use latitude_client::wire::{RoleGrant, SetRoleRequest};
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::Level;
 use serde_json::{Value as Json, json};
 
-use super::user::USER_EXAMPLES;
+use super::user::{USER_EXAMPLES, exit_after_restriction};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::level;
@@ -80,15 +80,24 @@ pub(super) async fn run(
         RoleCommand::Create(args) => {
             let replace = args.replace;
             let role = role(args);
-            admin.create_role(role.clone(), replace).await?;
+            let request = SetRoleRequest { role: Some(role.clone()), remove: false, replace };
+            let unconfirmed = admin.change_role(request).await?.unconfirmed_nodes;
             print_all(&[role], roles_table, role_json, output)?;
+            if replace {
+                return exit_after_restriction(&unconfirmed, output);
+            }
         }
         RoleCommand::Drop { name } => {
-            admin.drop_role(&name).await?;
+            let role = RoleGrant { name: name.clone(), ..RoleGrant::default() };
+            let request = SetRoleRequest { role: Some(role), remove: true, replace: false };
+            let unconfirmed = admin.change_role(request).await?.unconfirmed_nodes;
             match output.format() {
                 Format::Text => output.line(&format!("Dropped role {name}."))?,
-                Format::Json => output.json(&json!({ "role": name, "dropped": true }))?,
+                Format::Json => output.json(
+                    &json!({ "role": name, "dropped": true, "unconfirmed_nodes": unconfirmed }),
+                )?,
             }
+            return exit_after_restriction(&unconfirmed, output);
         }
     }
     Ok(Exit::Success)

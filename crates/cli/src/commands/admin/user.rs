@@ -151,20 +151,12 @@ pub(super) async fn run(
         UserCommand::Drop { name } => request(name, Change::Remove, Vec::new()),
     };
     let (name, expires) = (request.name.clone(), request.new_token_ttl_ms.is_some());
-    let is_new = request.change() == Change::Create;
+    let restricts = may_restrict(&request);
     let SetUserReply { user, token, unconfirmed_nodes } = admin.change_user(request).await?;
     if expires && token.is_empty() {
         let message = "the node created no token, because it is too old for --expires: finish the upgrade, and run \
                        `latitude admin user set` with --token again. The other changes were made";
         return Err(Failure::Usage(message.into()));
-    }
-    if !is_new && !unconfirmed_nodes.is_empty() {
-        let nodes: Vec<_> = unconfirmed_nodes.iter().map(|id| node(*id)).collect();
-        output.note(&format!(
-            "Not confirmed by {}. A node keeps the old permissions of {name} until it reaches the meta range, for at \
-             most its --permissions-max-age.",
-            nodes.join(", ")
-        ))?;
     }
     match (user, output.format()) {
         (Some(user), _) if token.is_empty() => print_all(&[user], users_table, user_json, output)?,
@@ -188,7 +180,39 @@ pub(super) async fn run(
             &json!({ "user": name, "dropped": true, "unconfirmed_nodes": unconfirmed_nodes }),
         )?,
     }
-    Ok(Exit::Success)
+    if restricts { exit_after_restriction(&unconfirmed_nodes, output) } else { Ok(Exit::Success) }
+}
+
+/// Whether a request can take a right or a credential away. The user's state does not count, so that a repeated command
+/// checks the nodes again.
+fn may_restrict(request: &SetUserRequest) -> bool {
+    match request.change() {
+        Change::Unspecified | Change::Create | Change::Grant => false,
+        Change::Revoke | Change::Remove => true,
+        Change::Alter => {
+            request.password.is_some()
+                || request.cert_subject.is_some()
+                || !request.revoke_tokens.is_empty()
+                || [request.operations, request.bytes].iter().flatten().any(|rate| rate.count > 0)
+        }
+    }
+}
+
+/// Ends a command that can take a right away. It is incomplete while a node may still grant that right.
+pub(super) fn exit_after_restriction(
+    unconfirmed_nodes: &[u32],
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    if unconfirmed_nodes.is_empty() {
+        return Ok(Exit::Success);
+    }
+    let nodes: Vec<_> = unconfirmed_nodes.iter().map(|id| node(*id)).collect();
+    output.note(&format!(
+        "incomplete: the change is stored, but not confirmed by {}. A node keeps the old permissions until it reaches \
+         the meta range, for at most its --permissions-max-age. Repeat the command to check again.",
+        nodes.join(", ")
+    ))?;
+    Ok(Exit::No)
 }
 
 fn with(
@@ -279,4 +303,39 @@ fn user_json(user: &User) -> Json {
         "rate": user.operations.map(rate),
         "bandwidth": user.bytes.map(rate),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_that_can_take_something_away_needs_every_node() {
+        let of = |change: Change| SetUserRequest { change: change.into(), ..Default::default() };
+        let rate = |count| Some(Rate { count, ..Rate::default() });
+        for (request, expected) in [
+            (SetUserRequest { password: Some("password".into()), ..of(Change::Create) }, false),
+            (of(Change::Grant), false),
+            (SetUserRequest { new_token: true, ..of(Change::Alter) }, false),
+            (SetUserRequest { operations: rate(0), ..of(Change::Alter) }, false),
+            (of(Change::Revoke), true),
+            (of(Change::Remove), true),
+            (SetUserRequest { password: Some(String::new()), ..of(Change::Alter) }, true),
+            (SetUserRequest { cert_subject: Some("shop".into()), ..of(Change::Alter) }, true),
+            (SetUserRequest { revoke_tokens: vec!["3fa94c07".into()], ..of(Change::Alter) }, true),
+            (SetUserRequest { bytes: rate(1), ..of(Change::Alter) }, true),
+        ] {
+            assert_eq!(may_restrict(&request), expected, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn a_restriction_that_a_node_has_not_confirmed_is_incomplete() {
+        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let exits = [&[][..], &[2, 3]].map(|nodes| {
+            exit_after_restriction(nodes, &mut Output::new(Format::Text, &mut out, &mut err)).ok()
+        });
+        assert_eq!(exits, [Some(Exit::Success), Some(Exit::No)]);
+        assert!(String::from_utf8(err).unwrap().contains("not confirmed by n2, n3."));
+    }
 }

@@ -383,10 +383,11 @@ impl Admin for Services {
 
     async fn list_users(
         &self,
-        _request: Request<v1::ListUsersRequest>,
+        request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
         let control = self.joined().await?;
-        admin::users::list(&control.replicas).await.map(Response::new).map_err(status)
+        let confirms = forward::is_forwarded(&request);
+        admin::users::list(&control.replicas, confirms).await.map(Response::new).map_err(status)
     }
 
     async fn export_keyspaces(
