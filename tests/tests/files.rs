@@ -44,7 +44,7 @@ async fn an_export_keeps_formulas_as_text_and_the_file_private(cli: &Cli) -> Res
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
     cli.ok("export --out rows.csv").await?;
     let csv = fs::read_to_string(&file)?;
-    ensure!(csv == "key,value\n\"'=2*3\",\"x\"\n\"a\",\"'+49,1\"\nb,'=kept\n", "{csv}");
+    ensure!(csv == "key,\"value\"\n'=2*3,x\na,\"'+49,1\"\nb,''=kept\n", "{csv}");
     ensure!(file.metadata()?.permissions().mode() & 0o777 == 0o600, "the file is not private");
     cli.ok("import rows.csv -k copy").await?;
     ensure!(run(cli, 0, "scan -k copy", b"").await? == rows);

@@ -3,7 +3,7 @@
 //! ```text
 //!   tsv     key<TAB>value       \\ \t \n \r, and \xNN for control characters and invalid UTF-8
 //!   jsonl   {"key":"…","value":"…"}     `key_base64` and `value_base64` for invalid UTF-8
-//!   csv     key,value           a header first, cells quoted where necessary; text only
+//!   csv     key,"value"         a header first, cells quoted where necessary; text only
 //!
 //!   a key that expires has the time as `expires_at`: a third cell `expires_at=…`, a field, or a column
 //!
@@ -106,11 +106,12 @@ impl RowFormat {
         }
     }
 
-    /// The header that precedes the rows. Only CSV must announce expiries, with a third column.
+    /// The header that precedes the rows. Only CSV must announce expiries, with a third column. Its quotes
+    /// announce the escapes of [`formula`].
     pub(crate) fn header(self, has_expiry: bool) -> &'static [u8] {
         match self {
-            Self::Csv if has_expiry => b"key,value,expires_at\n",
-            Self::Csv => b"key,value\n",
+            Self::Csv if has_expiry => b"key,\"value\",expires_at\n",
+            Self::Csv => b"key,\"value\"\n",
             Self::Tsv | Self::Jsonl => b"",
         }
     }
@@ -191,6 +192,12 @@ pub(crate) enum RowError {
         /// The last line of the row, if it has several.
         last: Option<u64>,
     },
+    /// The row shows that earlier ones were wrongly read as those of an export of 0.6.0.
+    #[error(
+        "`latitude export` does not quote a row like this, but earlier rows were read as an export and lost the \
+         apostrophe before a formula: import the file again with --keep-apostrophes, and delete any key that lost one"
+    )]
+    NoExport,
     /// The row repeats the column names.
     #[error("this row repeats the header, as in concatenated files: remove it")]
     RepeatedHeader,
@@ -364,7 +371,7 @@ impl RowError {
         match self {
             Self::TooLong | Self::TooManyParts => "LINE_TOO_LONG",
             Self::Truncated => "LINE_CUT_OFF",
-            Self::QuoteOpen | Self::StrayQuote { .. } => "LINE_QUOTE",
+            Self::QuoteOpen | Self::StrayQuote { .. } | Self::NoExport => "LINE_QUOTE",
             Self::RepeatedHeader | Self::LateHeader => "LINE_HEADER",
             Self::NotUtf8 { .. } | Self::EscapedNotUtf8 => "LINE_NOT_UTF8",
             Self::NoTab | Self::TwoTabs => "LINE_TABS",

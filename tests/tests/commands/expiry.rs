@@ -64,7 +64,7 @@ async fn a_csv_export_gets_its_column_also_for_a_key_after_the_first_page() -> R
         cli.ok("put last 1 --ttl 1h").await?;
         ensure!(cli.json("export --out rows.csv").await?["rows"] == 11);
         let file = std::fs::read_to_string(cli.dir.join("rows.csv"))?;
-        ensure!(file.starts_with("key,value,expires_at\n0,v") && file.contains("v,\nlast,1,2"));
+        ensure!(file.starts_with("key,\"value\",expires_at\n0,v") && file.contains("v,\nlast,1,2"));
         let (_, err) = cli.exits(2, "export --format csv").await?;
         ensure!(err.contains("--with-expiry"), "{err}");
         ensure!(cli.ok("export --format csv --with-expiry").await? == file);

@@ -34,7 +34,8 @@ concurrent writes and miss others. JSON output shows whether it was a snapshot.
 A key that expires is written with that time, as expires_at. A CSV file has this column only if a key needs it.
 
 In CSV, a cell that starts with =, +, - or @ gets a leading apostrophe, so that a spreadsheet does not run it as a \
-formula. `latitude import` removes the apostrophe. In TSV, that character is written as an escape, unless the cell is a number.
+formula. So does such text after a semicolon, a tab or a line break. `latitude import` removes the apostrophes. In \
+TSV, that character is written as an escape, unless the cell is a number.
 
 With --out the file appears under its name only when it is complete. If it replaces a file, it keeps that file's \
 permissions.

@@ -109,6 +109,7 @@ fn files_of_tables() {
         "People\n\n# Today\nkey; name; value\n1; \"Zoë; the \"\"first\"\"\"; \"a\nb\"\n2; Li; Lima\n",
         "sep=|\r\nkey|value\r\n1|{\"x\":\"y\"}\r\n",
         "key,value,expires_at\n\"a\",\"'=1\",2030-01-31T12:00:00.070Z\nb,2,\n",
+        "key,\"value\"\n'=a,x;'=1\nb,\"''-1\n'\"\"@\"\n",
     ];
     fuzz(seeds, |file| check(file, RowFormat::Csv));
 }

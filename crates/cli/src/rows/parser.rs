@@ -139,13 +139,19 @@ impl Parser {
                         Header::find(head, is_all, &columns, separator, &dump, line_end, line)?;
                     Some(found.map(|header| (head[header.begins..header.ends].to_vec(), header)))
                 });
-                let (names, header) = found.await?.unwrap_or(Err(HeaderError::Empty))?;
+                let (names, mut header) = found.await?.unwrap_or(Err(HeaderError::Empty))?;
                 source.consume(header.ends);
                 line = header.next_line;
                 if dump.postgres_text {
                     let reader = postgres::Reader::new(header.table);
                     (Kind::Postgres { reader, names }, Splitter::lines(line_end))
                 } else {
+                    let (table, comment) = (&mut header.table, dump.comment);
+                    source
+                        .peek(|head, is_all| {
+                            table.decide_apostrophes(head, is_all, comment, line_end)
+                        })
+                        .await?;
                     let splitter = header.table.splitter(line_end);
                     (Kind::Table { table: header.table, names }, splitter)
                 }

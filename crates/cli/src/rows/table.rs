@@ -6,11 +6,12 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde_json::{Map, Value as Json};
 
+use super::formula::Apostrophes;
 use super::source::HEAD_BYTES;
 use super::splitter::{Cell, Separators, Splitter};
 use super::{
     Cells, Columns, Dump, EXPIRES_AT, KEY_JOINER, RowError, RowFormat, RowWarning, Value,
-    ValueType, formula, postgres,
+    ValueType, postgres,
 };
 use crate::message::excerpt;
 
@@ -34,13 +35,11 @@ pub(super) struct Table {
     value: Option<usize>,
     expiry: Option<usize>,
     separators: Separators,
-    /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
+    /// Whether the header is spelled as `export` writes it, or as 0.6.0 did.
     is_export: bool,
-    keeps_apostrophes: bool,
+    apostrophes: Apostrophes,
     /// Whether missing cells at the end of a row are empty.
     allows_short_rows: bool,
-    /// Whether an earlier row began without a quote. Until then, the file may be from a program that quotes every cell.
-    has_unquoted_row: bool,
 }
 
 /// A row of a table.
@@ -157,7 +156,9 @@ impl Header {
                 Ok(mut header) => {
                     header.table.allows_short_rows = dump.short_rows;
                     header.table.separators.has_escapes = dump.backslash_escapes;
-                    header.table.keeps_apostrophes = dump.keep_apostrophes;
+                    if dump.keep_apostrophes {
+                        header.table.apostrophes = Apostrophes::Data;
+                    }
                     return Some(Ok(header));
                 }
                 Err((width, failure)) => {
@@ -294,19 +295,16 @@ impl Table {
             None | Some(Err(HeaderError::Missing { .. })) => None,
             found => found.transpose()?,
         };
-        let is_export = [false, true].into_iter().any(|has_expiry| {
-            header.trim_ascii_end() == RowFormat::Csv.header(has_expiry).trim_ascii_end()
-        });
+        let apostrophes = Apostrophes::of_header(header);
         Ok(Self {
             names,
             key,
             value,
             expiry,
             separators,
-            is_export,
-            keeps_apostrophes: false,
+            is_export: apostrophes != Apostrophes::Data,
+            apostrophes,
             allows_short_rows: false,
-            has_unquoted_row: false,
         })
     }
 
@@ -321,6 +319,28 @@ impl Table {
     /// A splitter for the rows of this table.
     pub(super) fn splitter(&self, line_end: u8) -> Splitter {
         Splitter::table(self.separators, line_end)
+    }
+
+    /// Searches the first rows for one that decides the meaning of apostrophes. Returns `None` if it finds none.
+    pub(super) fn decide_apostrophes(
+        &mut self,
+        head: &[u8],
+        is_all: bool,
+        comment: Option<u8>,
+        line_end: u8,
+    ) -> Option<()> {
+        let mut head = head[..head.len().min(HEAD_BYTES)].to_vec();
+        if is_all && head.len() < HEAD_BYTES {
+            // The last line may lack its ending.
+            head.push(line_end);
+        }
+        let mut rows = complete_rows(&head, self.splitter(line_end).skipping(comment));
+        while self.apostrophes == Apostrophes::Undecided {
+            let row = rows.next()?;
+            let found = cells(row, self.separators).unwrap_or_default();
+            self.apostrophes = self.apostrophes.after(row, &found.iter().collect::<Vec<_>>());
+        }
+        Some(())
     }
 
     /// Whether text follows the closing quote of a cell. The `csv` crate accepts that and drops the quotes, so an
@@ -387,22 +407,17 @@ impl Table {
         }
         let mut cells: Vec<&[u8]> = cells.iter().take(self.names.len()).collect();
         cells.resize(self.names.len(), b"");
-        let mut warning = self.warning(line, &cells);
-        if !self.is_export && warning == Some(RowWarning::Header) {
+        let warning = self.warning(line, &cells);
+        // An export can have the row `key,value`, but never with the quotes of its header.
+        if warning == Some(RowWarning::Header)
+            && (!self.is_export || Apostrophes::of_header(line) == Apostrophes::Escapes)
+        {
             return Err(RowError::RepeatedHeader);
         }
-        if self.is_export && !self.keeps_apostrophes {
-            let had_escapes = formula::restore(line, ends_in_cr, &mut cells);
-            if !self.has_unquoted_row {
-                if had_escapes {
-                    warning = Some(RowWarning::Apostrophe);
-                } else {
-                    self.keeps_apostrophes = formula::is_foreign(line, cells[0]);
-                }
-            }
-            self.has_unquoted_row |= !line.starts_with(b"\"");
-        }
-        Ok(Some(Row { cells: self.select(|column| Some(cells[column]), value_type)?, warning }))
+        let warning = self.apostrophes.unmark(line, ends_in_cr, &mut cells)?.or(warning);
+        let texts: Vec<_> = cells.into_iter().map(|cell| self.apostrophes.unescape(cell)).collect();
+        let cells = self.select(|column| Some(&texts[column][..]), value_type)?;
+        Ok(Some(Row { cells, warning }))
     }
 
     /// Selects the key, the value and the expiry of a row. `cell` returns the text in a column, or `None` for NULL.

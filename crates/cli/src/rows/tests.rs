@@ -106,7 +106,7 @@ fn an_expiry_is_a_third_cell_a_field_or_a_column() {
             "{\"key\":\"a\",\"value\":\"1\",\"expires_at\":\"1970-01-01T00:00:01.500Z\"}\n\
              {\"key\":\"b\",\"value\":\"1\"}\n",
         ),
-        (RowFormat::Csv, "key,value,expires_at\na,1,1970-01-01T00:00:01.500Z\nb,1,\n"),
+        (RowFormat::Csv, "key,\"value\",expires_at\na,1,1970-01-01T00:00:01.500Z\nb,1,\n"),
     ] {
         let mut file = format.header(true).to_vec();
         for (key, expires_at) in [("a", Some(1500)), ("b", None)] {

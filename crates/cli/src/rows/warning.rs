@@ -33,7 +33,7 @@ pub(crate) enum RowWarning {
     PostgresEscape,
     /// A cell between tabs lost quotes that it did not need.
     PostgresQuotes,
-    /// A formula lost its apostrophe, in a file that may not be an export.
+    /// A formula lost its apostrophe, in a file that may not be an export of 0.6.0.
     Apostrophe,
 }
 
@@ -86,7 +86,7 @@ impl RowWarning {
                  import it again with --postgres-text"
             }
             Self::Apostrophe => {
-                "has an apostrophe before a formula, which was removed: unless `latitude export` wrote the file, \
+                "has an apostrophe before a formula, which was removed: unless 0.6.0 exported the file, \
                  import it again with --keep-apostrophes"
             }
             Self::EscapedQuote => {

@@ -279,12 +279,14 @@ async fn the_dates_of_mongodb_have_one_form_on_request() {
 async fn a_fully_quoted_table_warns_about_apostrophes_or_keeps_them() {
     let file = "key,value\n\"a\",\"1\"\n\"b\",\"'=1+2\"\n";
     assert_eq!(read(file, "--format csv").await, ["a=1", "b='=1+2"]);
-    // An export can have exactly these bytes.
+    // An export of 0.6.0 can have exactly these bytes.
     let file = "key,value\n\"b\",\"'=1+2\"\n";
     assert_eq!(read(file, "--format csv").await, ["b==1+2", "Apostrophe"]);
     assert_eq!(read(file, "--format csv --keep-apostrophes").await, ["b='=1+2"]);
     let export = "key,value\na,1\n\"b\",\"'=1+2\"\n";
     assert_eq!(read(export, "--format csv").await, ["a=1", "b==1+2"]);
+    let export = "key,value\n\"b\",\"'=1+2\"\nc,1\n";
+    assert_eq!(read(export, "--format csv").await, ["b==1+2", "c=1"]);
 }
 
 #[tokio::test]
