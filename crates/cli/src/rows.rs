@@ -265,6 +265,24 @@ pub(crate) enum RowError {
         "expected {columns} cells, found {found}: check the header or --columns, and --separator"
     )]
     PostgresCells { found: usize, columns: usize },
+    /// A cell between tabs is either text, or a NULL or an escape of PostgreSQL.
+    #[error(
+        "the row has \\N or a backslash that is either text or an escape of PostgreSQL: pass --no-postgres-text to \
+         store it as written, or --postgres-text to decode it"
+    )]
+    TextOrEscape,
+    /// A cell of CSV is either text, or the NULL of MySQL or PostgreSQL.
+    #[error(
+        "the row has \\N, which is either text or a missing value: pass --no-postgres-text to store it as written; \
+         otherwise clear those cells, or pass --postgres-text and --separator if no cell is in quotes"
+    )]
+    TextOrNull,
+    /// A cell between tabs has quotes that it does not need.
+    #[error(
+        "the quotes around a cell are either quoting or text: pass --no-postgres-text to remove them, as for a \
+         spreadsheet, or --postgres-text to keep them"
+    )]
+    TextOrQuotes,
     /// A backslash has no character to escape.
     #[error("the line ends in a backslash: write \\\\ for a backslash, and \\n for a newline")]
     FinalBackslash,
@@ -371,12 +389,16 @@ impl RowError {
         match self {
             Self::TooLong | Self::TooManyParts => "LINE_TOO_LONG",
             Self::Truncated => "LINE_CUT_OFF",
-            Self::QuoteOpen | Self::StrayQuote { .. } | Self::NoExport => "LINE_QUOTE",
+            Self::QuoteOpen | Self::StrayQuote { .. } | Self::NoExport | Self::TextOrQuotes => {
+                "LINE_QUOTE"
+            }
             Self::RepeatedHeader | Self::LateHeader => "LINE_HEADER",
             Self::NotUtf8 { .. } | Self::EscapedNotUtf8 => "LINE_NOT_UTF8",
             Self::NoTab | Self::TwoTabs => "LINE_TABS",
             Self::CarriageReturn => "LINE_CARRIAGE_RETURN",
-            Self::Escape { .. } | Self::FinalBackslash => "LINE_ESCAPE",
+            Self::Escape { .. } | Self::FinalBackslash | Self::TextOrEscape | Self::TextOrNull => {
+                "LINE_ESCAPE"
+            }
             Self::Cells { .. } | Self::NoKeyCell { .. } | Self::PostgresCells { .. } => {
                 "LINE_CELLS"
             }

@@ -11,7 +11,7 @@ async fn warnings_name_the_flags_that_matter_for_a_dump() -> Result<()> {
         let (report, notes) =
             cli.exits(2, "import people.dat --format tsv --key-column id").await?;
         ensure!(
-            report.contains("--postgres-text") && notes.contains("--postgres-text"),
+            report.starts_with("0 rows written") && report.contains("--postgres-text"),
             "{report}{notes}"
         );
 

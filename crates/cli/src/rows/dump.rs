@@ -45,6 +45,9 @@ pub(crate) struct Dump {
     /// Read a table in the text format of PostgreSQL's COPY, with its NULLs, escapes and end mark
     #[arg(long, conflicts_with = "backslash_escapes")]
     pub postgres_text: bool,
+    /// In a table, keep \N and backslashes and remove quotes, even if a row looks like that format
+    #[arg(long, conflicts_with = "postgres_text")]
+    pub no_postgres_text: bool,
     /// In CSV, keep the apostrophe before a formula even if the file looks like an export
     #[arg(long)]
     pub keep_apostrophes: bool,
@@ -90,9 +93,10 @@ impl Dump {
                 "--comment and --short-rows apply only to tables: omit them, or change --format",
             );
         }
-        if is_json && (self.postgres_text || self.keep_apostrophes) {
+        if is_json && (self.postgres_text || self.no_postgres_text || self.keep_apostrophes) {
             return Err(
-                "--postgres-text and --keep-apostrophes do not apply to JSON: omit them, or change --format",
+                "--postgres-text, --no-postgres-text and --keep-apostrophes do not apply to JSON: omit them, or change \
+                 --format",
             );
         }
         if whole_rows && self.has_base64_values() {

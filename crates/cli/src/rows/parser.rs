@@ -467,17 +467,17 @@ mod tests {
             }
         }
         // A tab-separated table in TSV format.
-        let read = read(b"id\tcity\n1\t\"Rome\"\n", RowFormat::Tsv, city).await;
+        let read = read(b"\"id\"\t\"city\"\n1\t\"Rome\"\n", RowFormat::Tsv, city).await;
         assert_eq!(read, "1=Rome");
     }
 
     #[tokio::test]
     async fn a_sheet_with_tabs_is_a_table_unless_its_header_could_be_a_row() {
-        let rows = "folder\tD:\\team\\notes\nscreen\t\"27\"\" wide\"\n";
+        let rows = "folder\tD:\\team\\docs\nscreen\t\"27\"\" wide\"\n";
         for header in ["Key\tValue", "\"key\"\t\"value\"", "Settings\t\n\t\nKEY\tVALUE"] {
             for file in saved(&format!("{header}\n{rows}")) {
                 let read = read(&file, RowFormat::Tsv, None).await;
-                assert_eq!(read, r#"folder=D:\team\notes, screen=27" wide"#, "{header}");
+                assert_eq!(read, r#"folder=D:\team\docs, screen=27" wide"#, "{header}");
             }
         }
         for (text, result) in [

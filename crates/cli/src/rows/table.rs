@@ -38,6 +38,10 @@ pub(super) struct Table {
     /// Whether the header is spelled as `export` writes it, or as 0.6.0 did.
     is_export: bool,
     apostrophes: Apostrophes,
+    /// Whether to reject a row that has another meaning in the text format of PostgreSQL.
+    may_be_postgres: bool,
+    /// PostgreSQL's text format never has such a header.
+    has_quoted_header: bool,
     /// Whether missing cells at the end of a row are empty.
     allows_short_rows: bool,
 }
@@ -154,11 +158,7 @@ impl Header {
             let splitter = Splitter::table(plain, line_end).skipping(dump.comment);
             match Self::separated(head, is_all, columns, separator, splitter, first_line)? {
                 Ok(mut header) => {
-                    header.table.allows_short_rows = dump.short_rows;
-                    header.table.separators.has_escapes = dump.backslash_escapes;
-                    if dump.keep_apostrophes {
-                        header.table.apostrophes = Apostrophes::Data;
-                    }
+                    header.table.follow(dump);
                     return Some(Ok(header));
                 }
                 Err((width, failure)) => {
@@ -193,7 +193,7 @@ impl Header {
         let separator = separator.or_else(|| SEPARATORS.into_iter().min_by_key(misfit));
         let names = dump.columns.iter().map(|name| name.trim().to_string()).collect();
         let mut table = Table::new(b"", names, separators(separator.unwrap_or(b',')), columns, 1)?;
-        table.allows_short_rows = dump.short_rows;
+        table.follow(dump);
         Ok(Self { table, begins: 0, ends: 0, next_line: first_line })
     }
 
@@ -304,8 +304,19 @@ impl Table {
             separators,
             is_export: apostrophes != Apostrophes::Data,
             apostrophes,
+            may_be_postgres: apostrophes == Apostrophes::Data,
+            has_quoted_header: header.starts_with(b"\""),
             allows_short_rows: false,
         })
+    }
+
+    fn follow(&mut self, dump: &Dump) {
+        self.allows_short_rows = dump.short_rows;
+        self.separators.has_escapes = dump.backslash_escapes;
+        self.may_be_postgres &= !dump.no_postgres_text;
+        if dump.keep_apostrophes {
+            self.apostrophes = Apostrophes::Data;
+        }
     }
 
     pub(super) fn names(&self) -> &[String] {
@@ -364,6 +375,25 @@ impl Table {
         })
     }
 
+    /// Rejects a row that looks like the text format of PostgreSQL, in which it would have other values.
+    fn check_format(&self, line: &[u8]) -> Result<(), RowError> {
+        if !self.may_be_postgres {
+            return Ok(());
+        }
+        let separator = self.separator();
+        // With another separator, a backslash is usually data.
+        let has_tabs = separator == b'\t' && !self.separators.has_escapes;
+        if postgres::has_escapes(line, separator)
+            && (has_tabs || postgres::has_null(line, separator))
+        {
+            return Err(if has_tabs { RowError::TextOrEscape } else { RowError::TextOrNull });
+        }
+        if has_tabs && !self.has_quoted_header && has_needless_quotes(line) {
+            return Err(RowError::TextOrQuotes);
+        }
+        Ok(())
+    }
+
     /// Counts the cells before they are stored, because a bad line can have millions. No header has that many.
     fn check_width(&self, line: &[u8]) -> Result<(), RowError> {
         if line.len() <= HEAD_BYTES {
@@ -414,6 +444,7 @@ impl Table {
         {
             return Err(RowError::RepeatedHeader);
         }
+        self.check_format(line)?;
         let warning = self.apostrophes.unmark(line, ends_in_cr, &mut cells)?.or(warning);
         let texts: Vec<_> = cells.into_iter().map(|cell| self.apostrophes.unescape(cell)).collect();
         let cells = self.select(|column| Some(&texts[column][..]), value_type)?;
@@ -450,16 +481,6 @@ impl Table {
         }
         let separator = self.separator();
         if cells.iter().any(|cell| cell.contains(&b'\\')) {
-            // With another separator, a backslash is usually data.
-            let has_tabs = separator == b'\t';
-            let may_be_postgres = has_tabs || postgres::has_null(line, separator);
-            if !self.is_export && may_be_postgres && postgres::has_escapes(line, separator) {
-                return Some(if has_tabs {
-                    RowWarning::PostgresEscape
-                } else {
-                    RowWarning::NullInCsv
-                });
-            }
             if self.separators.has_escapes {
                 return Some(RowWarning::Backslash);
             }
@@ -480,10 +501,7 @@ impl Table {
         let is_row =
             |part: &[u8]| part.iter().filter(|byte| **byte == separator).count() == others.len();
         let is_joined = line.contains(&b'\n') && line.split(|byte| *byte == b'\n').all(is_row);
-        if is_joined && !others.is_empty() {
-            return Some(RowWarning::JoinedRows);
-        }
-        (separator == b'\t' && has_needless_quotes(line)).then_some(RowWarning::PostgresQuotes)
+        (is_joined && !others.is_empty()).then_some(RowWarning::JoinedRows)
     }
 }
 

@@ -27,12 +27,6 @@ pub(crate) enum RowWarning {
     EscapedQuote,
     /// A cell has a backslash after its escapes are removed.
     Backslash,
-    /// A cell of CSV looks like the NULL of MySQL or PostgreSQL.
-    NullInCsv,
-    /// A cell between tabs looks like a NULL or an escape of PostgreSQL.
-    PostgresEscape,
-    /// A cell between tabs lost quotes that it did not need.
-    PostgresQuotes,
     /// A formula lost its apostrophe, in a file that may not be an export of 0.6.0.
     Apostrophe,
 }
@@ -72,18 +66,6 @@ impl RowWarning {
             }
             Self::BinaryUuid => {
                 "has a UUID that stays in base64: to store it as text, pass --untag mongodb-text"
-            }
-            Self::NullInCsv => {
-                "has \\N, which was stored as text, because CSV has no NULL: if it marks a missing value, clear those \
-                 cells and import the file again"
-            }
-            Self::PostgresEscape => {
-                "has \\N or an escape, which was stored as written: if the file is in the text format of PostgreSQL, \
-                 import it again with --postgres-text"
-            }
-            Self::PostgresQuotes => {
-                "has quotes around a cell, which were removed: if the file is in the text format of PostgreSQL, \
-                 import it again with --postgres-text"
             }
             Self::Apostrophe => {
                 "has an apostrophe before a formula, which was removed: unless 0.6.0 exported the file, \

@@ -337,17 +337,24 @@ async fn a_bad_line_of_postgres_is_rejected() {
 }
 
 #[tokio::test]
-async fn the_text_of_postgres_gets_a_warning_without_its_flag() {
+async fn a_row_that_may_be_the_text_of_postgres_needs_a_flag() {
+    let flags = "--format csv --columns key,value";
+    for (line, error, row) in [
+        ("a\t\\N", "1 LINE_ESCAPE", r"a=\N"),
+        ("a\t1\\n2", "1 LINE_ESCAPE", r"a=1\n2"),
+        ("a,\\N", "1 LINE_ESCAPE", r"a=\N"),
+        ("a\t\"1\"", "1 LINE_QUOTE", "a=1"),
+    ] {
+        assert_eq!(read(line, flags).await, [error], "{line:?}");
+        assert_eq!(read(line, &format!("{flags} --no-postgres-text")).await, [row], "{line:?}");
+    }
     for (line, found) in [
-        ("a\t\\N", &[r"a=\N", "PostgresEscape"][..]),
-        ("a\t1\\n2", &[r"a=1\n2", "PostgresEscape"]),
-        ("a,\\N", &[r"a=\N", "NullInCsv"]),
-        ("a\t\"1\"", &["a=1", "PostgresQuotes"]),
-        ("a\tC:\\temp\\docs", &[r"a=C:\temp\docs"]),
+        ("a\tC:\\temp\\docs", &[r"a=C:\temp\docs"][..]),
         ("a,1\\n2", &[r"a=1\n2"]),
         ("\"a\"\t\"1\"", &["a=1"]),
         ("a\t1\n\\.", &["a=1", "2 LINE_CELLS"]),
     ] {
-        assert_eq!(read(line, "--format csv --columns key,value").await, found, "{line:?}");
+        assert_eq!(read(line, flags).await, found, "{line:?}");
     }
+    assert_eq!(read("key,\"value\"\na,\\N\n", "--format csv").await, [r"a=\N"]);
 }
