@@ -8,7 +8,7 @@
 //! ```
 //!
 //! It is a process of its own, so that the command also stops if the parent is killed or paused. It creates no process
-//! group, so terminals and pipelines work as without it.
+//! group, so terminals and pipelines work as without it. If both are killed, Linux kills the command, but not its children.
 
 mod child;
 mod forwarding;
@@ -120,7 +120,11 @@ pub(crate) async fn run(args: SuperviseArgs, output: &mut Output<'_>) -> Result<
         return Err(lost(lock, "was lost before the command started"));
     }
     let (program, arguments) = args.command.split_first().context("the command is missing")?;
-    let command = match Command::new(program).args(arguments).spawn() {
+    let mut command = Command::new(program);
+    // This is the main thread, which ends only with the process.
+    #[cfg(target_os = "linux")]
+    processes::end_with_this_thread(&mut command);
+    let command = match command.args(arguments).spawn() {
         Ok(command) => Pid::from_child(&command),
         Err(error) => {
             output.note(&format!("error: {} cannot be run: {error}", program.display()))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_tests::eventually;
 use latitude_tests::fixture::{TIMEOUT, binary};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -86,6 +86,32 @@ async fn no_command_outlives_consume_or_update() -> Result<()> {
             }
         }
         ensure!(cli.json("get k").await?["value"] == "v");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
+async fn a_command_dies_if_both_its_runner_and_its_supervisor_are_killed() -> Result<()> {
+    with_node("both-killed", async |cli, _| {
+        cli.ok("put k v").await?;
+        let script = "trap '' HUP TERM; echo supervisor $PPID >&2; exec sleep 600";
+        for line in [
+            "lock job --ttl 1h",
+            "elect boss ada --ttl 1h",
+            "consume mail k --from-start",
+            "update k",
+        ] {
+            let mut runner = cli.spawn(&format!("{line} -- {script}"))?;
+            let id: i32 = runner.note("supervisor ").await?.replace("supervisor ", "").parse()?;
+            // The pause keeps the runner from noticing that the supervisor dies first.
+            runner.signal(Signal::STOP)?;
+            kill_process(Pid::from_raw(id).context(line)?, Signal::KILL)?;
+            runner.signal(Signal::KILL)?;
+            // The command is the last process that has this pipe.
+            while timeout(TIMEOUT, runner.err.next_line()).await.context(line)??.is_some() {}
+        }
         Ok(())
     })
     .await

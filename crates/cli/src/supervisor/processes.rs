@@ -35,6 +35,25 @@ pub(crate) fn adopt_orphans() -> Result<(), Failure> {
     Err(Failure::Usage(message.to_string()))
 }
 
+/// Makes Linux send SIGKILL to the command when the thread that spawns it ends. The command's children do not inherit this.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "only the child can request the signal, between fork and exec")]
+pub(super) fn end_with_this_thread(command: &mut std::process::Command) {
+    use std::io;
+    use std::os::unix::process::CommandExt;
+
+    use rustix::process::{getppid, set_parent_process_death_signal};
+
+    let parent = getpid();
+    let request = move || -> io::Result<()> {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        // No signal comes if the parent has died before the request.
+        if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
+    };
+    // SAFETY: the closure makes two system calls. It allocates nothing, and takes no lock.
+    unsafe { command.pre_exec(request) };
+}
+
 /// Sends a signal to each descendant, parents first. A process that starts meanwhile may be missed.
 pub(super) fn signal_all(signal: Signal) {
     signal_where(signal, |_| true);
