@@ -69,6 +69,18 @@ pub(crate) fn handle(signal: Signal) -> Result<unix::Signal, Failure> {
     Ok(handler.with_context(|| format!("signal {number} cannot be handled"))?)
 }
 
+/// Ends the process by a signal that it has handled. After any exit code, bash would continue its loop or script.
+/// It returns only in the first process of a container, which that signal cannot end.
+#[expect(unsafe_code, reason = "neither tokio nor rustix can restore the default action")]
+pub(crate) fn die_by(signal: Signal) -> Exit {
+    // SAFETY: both calls take only numbers, and the default action runs no code of this process.
+    unsafe {
+        libc::signal(signal.as_raw(), libc::SIG_DFL);
+        libc::raise(signal.as_raw());
+    }
+    Exit::of_signal(signal.as_raw())
+}
+
 /// Ends the process two seconds after a stop signal. Without this, a command that is blocked on a full pipe could
 /// not be stopped. It needs a runtime with a worker thread, and does nothing in a shell.
 pub(crate) fn exit_if_stuck(context: &Context) -> Result<(), Failure> {

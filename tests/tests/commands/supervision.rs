@@ -1,5 +1,6 @@
 //! Commands that run unattended: their signals, child processes, webhooks and stored progress.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -115,6 +116,21 @@ async fn a_command_dies_if_both_its_runner_and_its_supervisor_are_killed() -> Re
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_deletion_of_a_prefix_says_so_and_dies_by_the_signal() -> Result<()> {
+    for signal in [Signal::INT, Signal::TERM] {
+        let silent = TcpListener::bind("127.0.0.1:0").await?;
+        let cli = Cli::new(&[silent.local_addr()?], Path::new("."));
+        let mut delete = cli.spawn("delete --prefix p/ --yes --timeout 10m")?;
+        let _connection = timeout(TIMEOUT, silent.accept()).await??;
+        delete.signal(signal)?;
+        delete.note("interrupted: 0 keys deleted so far").await?;
+        let status = timeout(TIMEOUT, delete.child.wait()).await??;
+        ensure!(status.signal() == Some(signal.as_raw()), "{status}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

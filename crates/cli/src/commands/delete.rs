@@ -19,7 +19,7 @@ Prints the version of each delete, even for keys that did not exist.
 
 With --prefix it deletes all matching keys and prints their number. On a terminal it first counts them and prompts \
 for confirmation; in a script it requires --yes. `latitude scan --prefix` lists them. The deletion is not atomic: a \
-key that is written meanwhile may stay, and after a failure you can run the command again.
+key that is written meanwhile may stay, and after a failure or Ctrl-C you can run the command again.
 
 Examples:
   latitude delete greeting

@@ -13,6 +13,7 @@ use crate::flags::data::key_form;
 use crate::flags::session::{CommandSession, durable};
 use crate::output::human::count;
 use crate::output::{Format, Output};
+use crate::signals::{self, StopSignals};
 use crate::text;
 
 pub(super) async fn run(
@@ -43,8 +44,28 @@ pub(super) async fn run(
 
     let mut deleted = 0;
     if args.yes || confirm(&keyspace, scan, &which, output).await? {
-        let done = keyspace.delete_visible(&prefix, &mut deleted).await;
+        let mut stop = StopSignals::listen(context)?;
+        let ended = tokio::select! {
+            done = Box::pin(keyspace.delete_visible(&prefix, &mut deleted)) => Ok(done),
+            // The shell handles Ctrl-C itself.
+            signal = stop.next(), if !context.is_shell() => Err(signal),
+        };
         let saved = session.save();
+        let done = match ended {
+            Ok(done) => done,
+            Err(signal) => {
+                let keys = count(deleted, "key");
+                // The signal matters more than a closed stderr.
+                let _ = output.note(&format!(
+                    "interrupted: {keys} deleted so far, and deletes in flight may still be applied; run the command \
+                     again to delete the rest"
+                ));
+                if let Err(failure) = saved {
+                    failure.report(output);
+                }
+                return Ok(signals::die_by(signal));
+            }
+        };
         if done.is_err() && deleted > 0 {
             let keys = count(deleted, "key");
             output.note(&format!("{keys} deleted before the failure: run the command again"))?;
