@@ -47,6 +47,10 @@ pub(crate) struct Args {
     /// Duration of the load, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "60", default_value_if("soak", "true", "3600"), value_parser = seconds)]
     pub time: Duration,
+    /// For slow machines: inject every fault even after --time, and extend the load by up to this many seconds
+    /// at each point where it has not exercised a check yet
+    #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = seconds)]
+    pub overtime: Duration,
     /// Duration of each fault, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "8", value_parser = seconds)]
     pub fault_time: Duration,
@@ -78,6 +82,10 @@ pub(crate) struct Args {
     /// Merge two ranges between one split and the next. A soak run does this too
     #[arg(long, requires = "split_every")]
     pub merges: bool,
+    /// Run a purge beside the load, and then search all stores for the erased data. A soak run does this in its
+    /// first round
+    #[arg(long, conflicts_with_all = ["to", "judge", "old"])]
+    pub purge: bool,
     /// Random seed for the order and the targets of the faults [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,

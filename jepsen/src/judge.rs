@@ -35,6 +35,7 @@ use latitude_client::Level;
 use crate::bank;
 use crate::load::Workload;
 use crate::nemesis::Fault;
+pub(crate) use features::is_exercised;
 
 /// The level assumed for an operation that records none.
 const DEFAULT_LEVEL: latitude_checker::Level = latitude_checker::Level::Strict;

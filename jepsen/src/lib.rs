@@ -24,6 +24,7 @@ pub mod load;
 mod lossy_net;
 pub mod nemesis;
 pub mod preload;
+mod purge;
 pub mod raw;
 mod record;
 pub mod report;

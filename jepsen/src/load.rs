@@ -28,18 +28,20 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_checker::history::Value;
-use latitude_checker::removes::Round;
+use latitude_checker::removes::{self, Nodes, Round};
 use latitude_checker::{History, Recorder};
 use latitude_client::{Client, Keyspace, Level, ReceiptDetail};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::judge;
 use crate::raw::Raw;
+use crate::report::{Recovery, figures};
 use crate::target::Target;
 use features::Watcher;
 pub(crate) use features::{
@@ -90,6 +92,8 @@ struct Shared {
     /// Local writes that were acknowledged during the fault, by region.
     local_writes_during_fault: BTreeMap<String, AtomicU64>,
     stop: AtomicBool,
+    /// Whether a purge may drop kept changes.
+    has_purge: AtomicBool,
     /// Operations that continued a session by its token.
     resumed_sessions: AtomicU64,
     /// Released sessions, as process and token. Other processes resume them.
@@ -152,6 +156,7 @@ impl Load {
             deduplicated: AtomicU64::new(0),
             local_writes_during_fault: target.regions().map(taken).collect(),
             stop: AtomicBool::new(false),
+            has_purge: AtomicBool::new(false),
             resumed_sessions: AtomicU64::new(0),
             released: Mutex::default(),
             rounds: Mutex::default(),
@@ -293,6 +298,25 @@ impl Load {
             sleep(Duration::from_millis(10)).await;
         }
         Ok(())
+    }
+
+    /// Announces a purge, which may reset the watchers of every change.
+    pub(crate) fn expect_purge(&self) {
+        self.shared.has_purge.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether the history so far exercises the checks of a feature, and each node has served each level after the faults.
+    pub(crate) fn is_exercised(&self) -> bool {
+        let (history, workload) = (self.shared.recorder.history(), self.workload());
+        let faults = figures(history.events()).faults;
+        if faults.iter().any(|fault| matches!(fault.recovery, Recovery::Never(_))) {
+            return false;
+        }
+        if workload == Workload::Removes {
+            let rounds = self.shared.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+            return removes::check(rounds.iter(), Nodes::Changing).is_ok();
+        }
+        !workload.is_feature() || judge::is_exercised(&history, workload)
     }
 
     /// Checks that no process of the load has ended.

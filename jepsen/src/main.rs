@@ -88,12 +88,14 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         watched: Some(Workload::Mixed)
             .filter(|mixed| args.soak && args.workloads().contains(mixed)),
         time: args.time,
+        overtime: args.overtime,
         fault_time: args.fault_time,
         quiet_time: args.quiet_time,
         served_within: args.served_within,
         watch_every: args.watch_every,
         split_every: args.split_every,
         merges: args.merges || args.soak,
+        purge: args.purge || args.soak,
         rate: f64::from(args.rate),
         clients: args.clients.map(usize::from),
         seed: args.seed.unwrap_or_default(),
@@ -121,6 +123,9 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
             }
         }
         plan.faults.retain(|fault| fault.skip_reason(bed).is_none());
+        if !plan.overtime.is_zero() {
+            (plan.first_faults, plan.may_overrun) = (plan.faults.clone(), true);
+        }
         let names = |names: Vec<String>| names.join(", ");
         println!(
             "{} nodes, seed {}, detours {}; workloads: {}; faults: {}",
@@ -139,7 +144,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         }
         return Ok(finding);
     }
-    let RunResult { results, recovered, available } =
+    let RunResult { results, recovered, available, erased } =
         run(&target, bed.as_mut(), &plan, &mut |line| println!("{line}")).await?;
     let panics = bed.as_ref().map_or(Ok(Vec::new()), Bed::panics)?;
     drop(bed);
@@ -147,7 +152,8 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     let events = merged(&results);
     let figures = report::figures(&events);
     println!("\n{figures}");
-    let verdict = conclude(&results, &figures, &panics, recovered, &available, args.served_within);
+    let verdict =
+        conclude(&results, &figures, &panics, recovered, &available, erased, args.served_within);
     let reason = verdict.text();
     println!("{reason}");
     if let Some(file) = &args.report {

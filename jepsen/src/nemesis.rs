@@ -24,6 +24,7 @@ use rand::seq::SliceRandom;
 
 use crate::bed::Bed;
 use crate::handover;
+pub(crate) use stores::files_in;
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
@@ -223,6 +224,12 @@ impl Fault {
     /// Whether it hits a leader, which must then hand over its ranges.
     pub(crate) fn needs_handover(self) -> bool {
         matches!(self, Self::SlowDiskLeader | Self::StarvedLeader | Self::FullLeader)
+    }
+
+    /// Whether it must wait for the end of a purge. A restored copy has the erased data again, and the check of a
+    /// handover would blame the sick node for the latency of the purge.
+    pub(crate) fn waits_for_purge(self) -> bool {
+        self == Self::OldCopy || self.needs_handover()
     }
 
     /// Returns the duration of this fault, given the `usual` duration of faults.

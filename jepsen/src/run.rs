@@ -5,6 +5,7 @@
 //!         begin   end ─▶ every node is live
 //! ```
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use latitude_client::{Client, Reason, wire};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::json;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::availability::{self, Probes};
 use crate::bed::Bed;
@@ -23,6 +24,7 @@ use crate::handover::Handover;
 use crate::judge::{Check, Finding, judge};
 use crate::load::{Finished, GROUP_SEPARATOR, Load, LoadSize, Workload, unserved};
 use crate::nemesis::Fault;
+use crate::purge::Purge;
 use crate::target::Target;
 
 /// The timeout for recovery after a fault: nodes must become live, and replicas equal.
@@ -33,6 +35,15 @@ const SLOW_RECOVERY: Duration = Duration::from_secs(10);
 
 /// The time between two samples of resource usage in a run without faults.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The successes that each fault-free period awaits in a run with overtime. The verdict needs half as many.
+const QUIET_SUCCESSES: u64 = 40;
+
+/// The faults go on for up to this long after the plan's time, so that they also hit the last steps of a purge.
+const PURGE_OVERRUN: Duration = Duration::from_secs(300);
+
+/// The time between two checks whether the load may end.
+const END_POLL: Duration = Duration::from_millis(500);
 
 /// The configuration of a run.
 #[derive(Clone, Debug)]
@@ -53,6 +64,8 @@ pub struct Plan {
     pub watched: Option<Workload>,
     /// The duration of the load. The last fault ends within it.
     pub time: Duration,
+    /// The limit of each wait for a load that has not exercised its checks yet.
+    pub overtime: Duration,
     /// How long each fault lasts.
     pub fault_time: Duration,
     /// The time without faults before, between and after them.
@@ -65,6 +78,8 @@ pub struct Plan {
     pub split_every: Option<Duration>,
     /// Whether two ranges merge between one split and the next.
     pub merges: bool,
+    /// Whether a purge runs beside the load, which then lasts until its end. The cluster must have had no purge.
+    pub purge: bool,
     /// The maximum operations per second for each workload.
     pub rate: f64,
     /// The number of clients for each workload. `None` uses the workload's default.
@@ -86,6 +101,44 @@ pub struct RunResult {
     pub recovered: Finding,
     /// For each fault with probes, whether the nodes served the promised requests during it.
     pub available: Vec<Check>,
+    /// Whether the purge has erased its markers, if the run had one.
+    pub erased: Option<Finding>,
+}
+
+/// The operator's work beside the load and the faults.
+struct Operator<'a> {
+    changes: &'a Changes,
+    purge: Option<Purge>,
+}
+
+impl Operator<'_> {
+    /// Returns whether a purge is still running.
+    async fn follow_purge(
+        &mut self,
+        bed: &Bed,
+        started: Instant,
+        progress: &mut dyn FnMut(String),
+    ) -> bool {
+        let Some(purge) = &mut self.purge else { return false };
+        if let Some(news) = Box::pin(purge.follow(bed)).await {
+            progress(format!("{:>4} s  purge: {news}", started.elapsed().as_secs()));
+        }
+        purge.is_running()
+    }
+
+    /// Waits until all replicas are live and caught up. A split or a merge in progress makes its ranges lack replicas, so
+    /// they pause after `grace`.
+    async fn await_recovery(&self, bed: &Bed, grace: Duration) -> Result<()> {
+        let pause = async {
+            sleep(grace).await;
+            let _pause = self.changes.pause();
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            live = Box::pin(bed.cluster.live_within(RECOVERY_TIMEOUT)) => live,
+            never = pause => match never {},
+        }
+    }
 }
 
 /// The result of a workload.
@@ -123,6 +176,11 @@ pub async fn run(
     {
         availability::create_keyspace(target, plan.ranges).await?;
     }
+    let changes = Changes::default();
+    let mut operator = Operator { changes: &changes, purge: None };
+    if let Some(bed) = bed.as_deref().filter(|_| plan.purge) {
+        operator.purge = Some(Box::pin(Purge::prepare(bed, plan.time, changes.pause())).await?);
+    }
     let started = Instant::now();
     let mut loads = Vec::new();
     for &workload in &plan.workloads {
@@ -135,30 +193,37 @@ pub async fn run(
         if plan.watched.is_none_or(|watched| watched == workload) {
             load.watch_nodes(target, plan.watch_every)?;
         }
+        if plan.purge {
+            load.expect_purge();
+        }
         loads.push(load);
     }
-    let until = started + plan.time;
     let mut available = Vec::new();
     let faults = async {
-        match bed.as_deref_mut() {
+        target.await_successes(QUIET_SUCCESSES, plan.overtime).await;
+        let recovered = match bed.as_deref_mut() {
             Some(bed) if !plan.faults.is_empty() => {
-                inject_faults(bed, plan, &mut loads, &mut available, until, started, progress).await
+                inject_faults(
+                    bed,
+                    plan,
+                    &mut loads,
+                    &mut available,
+                    &mut operator,
+                    started,
+                    progress,
+                )
+                .await?
             }
-            mut bed => {
-                while Instant::now() < until {
-                    if let Some(bed) = &mut bed {
-                        bed.sample_usage().await;
-                    }
-                    sleep_until(until.min(Instant::now() + SAMPLE_INTERVAL)).await;
-                }
-                Ok(Finding::Holds)
-            }
+            _ => Finding::Holds,
+        };
+        if !matches!(recovered, Finding::Broken(_)) {
+            await_end(bed.as_deref_mut(), plan, &loads, &mut operator, started, progress).await;
         }
+        anyhow::Ok(recovered)
     };
-    let mut changes = Changes::default();
     let mut recovered = tokio::select! {
-        recovered = faults => recovered?,
-        never = change_bounds(target, plan, &mut changes) => match never {},
+        recovered = Box::pin(faults) => recovered?,
+        never = change_bounds(target, plan, &changes) => match never {},
     };
     if plan.split_every.is_some() {
         progress(format!("{:>4} s  {changes}", started.elapsed().as_secs()));
@@ -177,7 +242,43 @@ pub async fn run(
     for load in loads {
         results.push(end(load, target, time_limit).await);
     }
-    Ok(RunResult { results, recovered, available })
+    let erased = operator.purge.map(Purge::finding);
+    Ok(RunResult { results, recovered, available, erased })
+}
+
+/// Waits for the end of the plan's time, then until the run has exercised its checks, and then for the purge.
+async fn await_end(
+    mut bed: Option<&mut Bed>,
+    plan: &Plan,
+    loads: &[Load],
+    operator: &mut Operator<'_>,
+    started: Instant,
+    progress: &mut dyn FnMut(String),
+) {
+    let until = Instant::now().max(started + plan.time);
+    let (mut unexercised, mut next_sample) = (Vec::from_iter(loads), Instant::now());
+    while Instant::now() < until + plan.overtime {
+        if let Some(bed) = bed.as_deref_mut() {
+            if plan.faults.is_empty() && Instant::now() >= next_sample {
+                bed.sample_usage().await;
+                next_sample = Instant::now() + SAMPLE_INTERVAL;
+            }
+            operator.follow_purge(bed, started, progress).await;
+        }
+        if Instant::now() >= until && !plan.overtime.is_zero() {
+            unexercised.retain(|load| !load.is_exercised());
+            if unexercised.is_empty() && operator.changes.cover(plan) {
+                break;
+            }
+        }
+        sleep(END_POLL).await;
+    }
+    let Some(bed) = bed else { return };
+    // A purge waits for a moment at which no merged range is being deleted.
+    let (_pause, deadline) = (operator.changes.pause(), Instant::now() + Purge::TIMEOUT);
+    while operator.follow_purge(bed, started, progress).await && Instant::now() < deadline {
+        sleep(END_POLL).await;
+    }
 }
 
 /// Injects one fault after another, until the time runs out or the cluster fails to recover.
@@ -186,7 +287,7 @@ async fn inject_faults(
     plan: &Plan,
     loads: &mut [Load],
     available: &mut Vec<Check>,
-    until: Instant,
+    operator: &mut Operator<'_>,
     started: Instant,
     progress: &mut dyn FnMut(String),
 ) -> Result<Finding> {
@@ -198,7 +299,12 @@ async fn inject_faults(
     let now = || format!("{:>4} s", started.elapsed().as_secs());
     sleep(plan.quiet_time).await;
     let required = if plan.may_overrun { left.len() } else { 0 };
-    while made.len() < required || Instant::now() + plan.fault_time + plan.quiet_time <= until {
+    loop {
+        let is_purging = operator.follow_purge(bed, started, progress).await;
+        let until = started + plan.time + if is_purging { PURGE_OVERRUN } else { Duration::ZERO };
+        if made.len() >= required && Instant::now() + plan.fault_time + plan.quiet_time > until {
+            break;
+        }
         // Look for crashed nodes now, because the next fault might restart them.
         if let Some(stopped) = bed.stopped().await {
             return Ok(Finding::Broken(stopped));
@@ -206,11 +312,14 @@ async fn inject_faults(
         bed.sample_usage().await;
         let fits =
             |fault: &Fault| Instant::now() + fault.time(plan.fault_time) + plan.quiet_time <= until;
-        left.retain(|fault| made.len() < required || fits(fault));
+        let is_allowed = |fault: &Fault| !(is_purging && fault.waits_for_purge());
+        left.retain(|fault| is_allowed(fault) && (made.len() < required || fits(fault)));
         if left.is_empty() {
             left.clone_from(&plan.faults);
             // Check again which faults are possible: an upgrade can happen only once.
-            left.retain(|fault| fault.skip_reason(bed).is_none() && fits(fault));
+            left.retain(|fault| {
+                fault.skip_reason(bed).is_none() && is_allowed(fault) && fits(fault)
+            });
             Fault::shuffle(&mut left, &mut random);
         }
         let Some(fault) = left.pop() else { break };
@@ -284,7 +393,7 @@ async fn inject_faults(
                     late.push(line);
                 }
             }
-            bed.cluster.live_within(RECOVERY_TIMEOUT).await?;
+            operator.await_recovery(bed, plan.fault_time).await?;
             if let Some(probes) = probes {
                 let (finding, writes) = probes.finish().await?;
                 progress(format!(
@@ -304,6 +413,7 @@ async fn inject_faults(
             Err(error) => return Ok(Finding::Broken(format!("after {name}: {error:#}"))),
         }
         recovered = Finding::Holds;
+        bed.target().await_successes(QUIET_SUCCESSES, plan.overtime).await;
         sleep(plan.quiet_time).await;
     }
     let missing = plan.faults.iter().filter(|fault| !made.contains(fault));
@@ -311,7 +421,6 @@ async fn inject_faults(
     if !missing.is_empty() {
         progress(format!("{}  not injected, because time ran out: {}", now(), missing.join(", ")));
     }
-    sleep_until(until).await;
     Ok(if late.is_empty() { recovered } else { Finding::Broken(late.join("\n")) })
 }
 

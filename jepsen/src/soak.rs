@@ -1,7 +1,7 @@
 //! A long run on one cluster. Each round has new keyspaces and histories, which bounds the cost of the checks.
 //!
 //! ```text
-//!   bulk rows ─▶ rounds with all faults ─▶ rounds without restarts ─▶ bulk rows intact? usage level?
+//!   bulk rows ─▶ rounds with all faults, one with a purge ─▶ rounds without restarts ─▶ bulk rows intact? usage level?
 //! ```
 
 use std::fmt::Write;
@@ -9,14 +9,12 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_client::Reason;
 use latitude_jepsen::bed::Bed;
 use latitude_jepsen::bulk::Bulk;
 use latitude_jepsen::judge::{Check, Finding};
 use latitude_jepsen::nemesis::Fault;
 use latitude_jepsen::report;
 use latitude_jepsen::run::{Plan, RunResult, run};
-use latitude_jepsen::target::eventually;
 use latitude_jepsen::usage::{RESOURCES, Sample, levels_off};
 use tokio::time::sleep;
 
@@ -50,6 +48,8 @@ pub(crate) async fn soak(args: &Args, bed: &mut Bed, whole: &Plan) -> Result<Fin
             first_faults,
             // The last round of each half is the last chance for its faults.
             may_overrun: [args.rounds.div_ceil(2), args.rounds].contains(&round),
+            // A purge shrinks the stores, so their later growth would break the check of resources.
+            purge: whole.purge && round == 1,
             time: whole.time / args.rounds,
             seed: whole.seed.wrapping_add(round.into()),
             dir: whole.dir.join(format!("round-{round}")),
@@ -103,11 +103,18 @@ fn choose_faults(
 async fn run_round(bed: &mut Bed, plan: &Plan) -> Result<Finding> {
     fs::create_dir(&plan.dir)?;
     let target = bed.target().clone();
-    let RunResult { results, recovered, available } =
+    let RunResult { results, recovered, available, erased } =
         run(&target, Some(&mut *bed), plan, &mut |line| println!("{line}")).await?;
     let figures = report::figures(&merged(&results));
-    let verdict =
-        conclude(&results, &figures, &bed.panics()?, recovered, &available, plan.served_within);
+    let verdict = conclude(
+        &results,
+        &figures,
+        &bed.panics()?,
+        recovered,
+        &available,
+        erased,
+        plan.served_within,
+    );
     println!("\n{}", verdict.text());
     fs::write(plan.dir.join("verdict.txt"), format!("{figures}\n{}", verdict.text()))?;
     let evidence = format!("see {}", plan.dir.display());
@@ -130,13 +137,8 @@ async fn reset(bed: &Bed, plan: &Plan) -> Result<()> {
         }
     }
     bed.cluster.live_within(RESET_TIMEOUT).await.context("the cluster has not recovered")?;
-    let admin = bed.target().any().admin();
     for (name, _) in plan.workloads.iter().flat_map(|workload| workload.keyspaces()) {
-        let drop_keyspace = async || match admin.drop_keyspace(name).await {
-            Err(error) if error.reason != Reason::KeyspaceUnknown => Err(error.into()),
-            _ => Ok(()),
-        };
-        eventually("the keyspace is dropped", RESET_TIMEOUT, drop_keyspace).await?;
+        bed.target().drop_keyspace(name, RESET_TIMEOUT).await?;
     }
     sleep(DROP_DELAY).await;
     Ok(())

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use latitude_client::{Client, Net, Tcp, wire};
+use latitude_client::{Client, Net, Reason, Tcp, wire};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time between two attempts.
-const POLL: Duration = Duration::from_millis(50);
+pub(crate) const POLL: Duration = Duration::from_millis(50);
 /// The time allowed for an in-flight local write to be acknowledged and replicated to other nodes.
 const REPLICATION_DELAY: Duration = Duration::from_secs(1);
 
@@ -26,6 +26,8 @@ pub struct Target {
     nodes: Vec<(String, String)>,
     /// The number of live [`LocalWritePause`] guards.
     pauses: Arc<AtomicUsize>,
+    /// The number of successful operations of all loads.
+    successes: Arc<AtomicU64>,
     /// Gets the region of each client whose transaction has just replied. `None` before the first.
     commits: watch::Sender<Option<String>>,
     net: Arc<dyn Net>,
@@ -49,6 +51,7 @@ impl Target {
             clients,
             nodes,
             pauses: Arc::default(),
+            successes: Arc::default(),
             commits: watch::Sender::default(),
             net: Arc::new(Tcp),
         }
@@ -111,6 +114,20 @@ impl Target {
         pause
     }
 
+    /// Reports that an operation of a load has succeeded.
+    pub(crate) fn on_success(&self) {
+        self.successes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Waits for `count` further successes, but no longer than `time_limit`.
+    pub(crate) async fn await_successes(&self, count: u64, time_limit: Duration) {
+        let successes = || self.successes.load(Ordering::SeqCst);
+        let (goal, deadline) = (successes() + count, Instant::now() + time_limit);
+        while successes() < goal && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+    }
+
     /// Reports that a transaction over several ranges has just replied in a region.
     pub(crate) fn on_commit(&self, region: &str) {
         self.commits.send_replace(Some(region.to_owned()));
@@ -132,6 +149,19 @@ impl Target {
     /// Whether loads may send local writes now.
     pub(crate) fn allows_local_writes(&self) -> bool {
         self.pauses.load(Ordering::SeqCst) == 0
+    }
+
+    /// Drops a keyspace, if it exists.
+    ///
+    /// # Errors
+    /// If no attempt succeeds within `time_limit`.
+    pub async fn drop_keyspace(&self, name: &str, time_limit: Duration) -> Result<()> {
+        let admin = self.any().admin();
+        let drop_keyspace = async || match admin.drop_keyspace(name).await {
+            Err(error) if error.reason != Reason::KeyspaceUnknown => Err(error.into()),
+            _ => Ok(()),
+        };
+        eventually("the keyspace is dropped", time_limit, drop_keyspace).await
     }
 
     /// Waits until all local writes of a keyspace are in the log, and all replicas have applied it and are equal.

@@ -29,6 +29,7 @@ pub(crate) fn conclude(
     panics: &[String],
     recovered: Finding,
     available: &[Check],
+    erased: Option<Finding>,
     served_within: Duration,
 ) -> Verdict {
     let of = |of: &WorkloadResult| (of.workload.name().to_owned(), of.checks.clone());
@@ -49,6 +50,9 @@ pub(crate) fn conclude(
     if !available.is_empty() {
         let check = Check { name: "served during faults", finding: worst(available).clone() };
         checks.push(("cluster".to_owned(), vec![check]));
+    }
+    if let Some(finding) = erased {
+        checks.push(("cluster".to_owned(), vec![Check { name: "markers erased", finding }]));
     }
     Verdict::new(checks)
 }

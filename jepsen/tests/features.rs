@@ -4,8 +4,8 @@ use std::process::Command;
 
 /// A busy machine may recover slowly, and this test is not about recovery time.
 const RUN: &str = "--workload causes,expiry,locks,watch,transfers,txn-append,txn-bank --nemesis kill --nodes 3 --loopback \
-                   --split-every 1 --merges --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
-                   --served-within 60";
+                   --ranges 3 --split-every 1 --merges --rate 40 --watch-every 0.5 --time 12 --quiet-time 4 --fault-time 2 \
+                   --served-within 60 --overtime 300";
 
 fn harness(args: &[&str]) -> String {
     let ran = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"))
@@ -49,10 +49,11 @@ fn expiry_locks_watches_and_transfers_hold_and_their_stored_histories_do_too() {
 }
 
 #[test]
-fn a_run_without_faults_alternates_splits_and_merges() {
+fn a_run_without_faults_splits_merges_and_purges() {
     let run = "--workload register --nemesis none --nodes 3 --regions 1 --loopback --split-every 0.2 --merges \
-               --rate 40 --time 8";
+               --purge --rate 40 --time 8 --overtime 300";
     let output = harness(&Vec::from_iter(run.split_whitespace()));
     assert!(output.contains("pairs merged"), "{output}");
     assert!(!output.contains(" 0 ranges") && !output.contains(" 0 pairs"), "{output}");
+    assert!(output.contains(&format!("{:<22}holds", "markers erased")), "{output}");
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use latitude_jepsen::preload::library_beside;
 
 const RUN: &str = "--workload set --nemesis power --skip-syncs --nodes 3 --rate 100 \
-                   --time 16 --quiet-time 4 --fault-time 3";
+                   --time 16 --quiet-time 4 --fault-time 3 --overtime 60";
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the preload library of Linux")]

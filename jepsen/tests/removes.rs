@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// A busy machine may recover slowly, and this test is not about recovery time.
 const RUN: &str = "--workload removes --nemesis lag --detours off --nodes 3 --loopback --ranges 1 --clients 18 \
-                   --watch-every 0.5 --time 10 --quiet-time 2 --fault-time 5 --served-within 60";
+                   --watch-every 0.5 --time 10 --quiet-time 2 --fault-time 5 --served-within 60 --overtime 300";
 
 #[test]
 fn adds_survive_late_copies_of_earlier_removes() {

@@ -21,6 +21,7 @@ fn a_run_with_a_killed_node_passes_and_writes_a_report_and_a_valid_history() {
         "--nodes=3",
         "--split-every=1",
         "--time=18",
+        "--overtime=300",
         "--fault-time=4",
         "--quiet-time=4",
         // A busy machine may recover slowly, and this test is not about recovery time.

@@ -54,7 +54,7 @@ async fn all_links_are_thin_or_one_lags_until_the_fault_ends() {
 fn a_history_over_thin_links_is_linearizable() {
     // A busy machine may recover slowly, and this test is not about recovery time.
     let flags = "--loopback --workload=register --nemesis=thin-link --nodes=3 --time=9 --fault-time=4 \
-                 --quiet-time=1 --served-within=60 --detours=off";
+                 --quiet-time=1 --served-within=60 --overtime=300 --detours=off";
     let ran = Command::new(HARNESS).args(flags.split(' ')).output().unwrap();
     let output = String::from_utf8_lossy(&ran.stdout);
     assert!(ran.status.success() && output.contains("thin-link: n1, n2, n3"), "{ran:?}");

@@ -1,11 +1,11 @@
 //! Passes the records of a history to the checkers for causes, removes, expiry, locks, watches, banks and transactions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use latitude_checker::history::Body;
 use latitude_checker::removes::{self, Nodes};
-use latitude_checker::serializable::{self, End, Transfer, Txn};
+use latitude_checker::serializable::{self, Access, End, Transfer, Txn};
 use latitude_checker::{
     History, Level, Problem, bank, causes, expiry, lives, locks, reading, watch,
 };
@@ -41,7 +41,10 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             Record::Hold(hold) => holds.push(hold),
             Record::Write(write) => writes.push(write),
             Record::Watcher(next) => match watchers.iter_mut().find(|of| of.name == next.name) {
-                Some(watcher) => watcher.steps.extend(next.steps),
+                Some(watcher) => {
+                    watcher.every_change &= next.every_change;
+                    watcher.steps.extend(next.steps);
+                }
                 None => watchers.push(next),
             },
             Record::Bank(read) => banks.push(read),
@@ -56,7 +59,8 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
             Record::Round(round) => rounds.push(round),
         }
     }
-    let mut checks = match workload {
+    let functions = || to_check("functions", reading::check_calls(&calls));
+    match workload {
         Workload::Expiry => vec![
             to_check("expiry", expiry::check(&puts, &reads, &bounds(history))),
             to_check("lives", lives::check(&adds, &elements, LIVES_TTL, &bounds(history))),
@@ -67,26 +71,51 @@ pub(super) fn judge(history: &History, workload: Workload) -> Vec<Check> {
         Workload::Removes => vec![to_check("late copies", removes::check(&rounds, nodes(history)))],
         Workload::Locks => vec![to_check("one holder", locks::check(&holds))],
         Workload::Watch => vec![to_check("events", watch::check(&writes, &watchers))],
-        Workload::TxnAppend => vec![to_check("serializable", check_appends(&txns))],
-        Workload::TxnBank => vec![to_check("balances", check_bank(&transfers, &snapshots))],
+        Workload::TxnAppend => vec![
+            to_check("serializable", check_appends(&txns)),
+            functions(),
+            to_check("index", reading::check_index(&index_reads)),
+        ],
+        Workload::TxnBank => {
+            vec![to_check("balances", check_bank(&transfers, &snapshots)), functions()]
+        }
         _ => vec![
             to_check("total", bank::check(&banks, TRANSFERS_TOTAL)),
             to_check("one moment", bank::check_chains(&chains)),
         ],
-    };
-    let functions =
-        (!calls.is_empty()).then(|| to_check("functions", reading::check_calls(&calls)));
-    let index =
-        (!index_reads.is_empty()).then(|| to_check("index", reading::check_index(&index_reads)));
-    checks.extend(functions.into_iter().chain(index));
-    checks
+    }
+}
+
+/// Whether the history of a running load exercises all checks. A check can also fail only because a read has seen a
+/// write that is still in flight, so the caller repeats the call.
+pub(crate) fn is_exercised(history: &History, workload: Workload) -> bool {
+    let (mut has_event, mut snapshots) = (false, BTreeSet::new());
+    for record in Record::all_of(history).unwrap_or_default() {
+        match record {
+            Record::Watcher(watcher) => {
+                has_event |= watcher.steps.iter().any(|step| matches!(step, watch::Step::Event(_)));
+            }
+            Record::Balances(balances) => _ = snapshots.insert(balances),
+            _ => {}
+        }
+    }
+    judge(history, workload).iter().all(|check| match check.name {
+        // These two checks need the final reads.
+        "events" => has_event,
+        "balances" => snapshots.len() > 1,
+        _ => check.finding == Finding::Holds,
+    })
 }
 
 fn check_appends(txns: &[Txn]) -> Result<(), Problem> {
     serializable::check_appends(txns)?;
-    let is_exercised =
-        txns.iter().any(|txn| txn.end == End::Committed && txn.appends().count() > 1);
-    is_exercised.then_some(()).ok_or(Problem::Unexercised("no transaction wrote two keys"))
+    let committed = || txns.iter().filter(|txn| txn.end == End::Committed);
+    if !committed().any(|txn| txn.appends().count() > 1) {
+        return Err(Problem::Unexercised("no transaction wrote two keys"));
+    }
+    let scans = |txn: &Txn| txn.steps.iter().any(|step| matches!(step, Access::Scan(_)));
+    let has_insert = committed().any(|txn| scans(txn) && txn.appends().next().is_some());
+    has_insert.then_some(()).ok_or(Problem::Unexercised("no transaction has scanned and inserted"))
 }
 
 fn check_bank(transfers: &[Transfer], snapshots: &[Vec<i64>]) -> Result<(), Problem> {
@@ -149,5 +178,19 @@ mod tests {
         let expected =
             matches!(findings[..], [Finding::Unknown(_), Finding::Holds, Finding::Broken(_)]);
         assert!(expected, "{findings:?}");
+    }
+
+    #[test]
+    fn appends_are_undecided_until_a_scan_has_committed_with_an_insert() {
+        let append = |key: &str| Access::Append { key: key.to_owned(), element: 1 };
+        let txn = |end, steps| Txn { process: 0, invoked: 0, completed: 1, end, steps };
+        let check = |end| {
+            let span = "c".to_owned().."d".to_owned();
+            let scan = Access::Scan(serializable::Scanned { span, lists: BTreeMap::new() });
+            let two_keys = txn(End::Committed, vec![append("a"), append("b")]);
+            check_appends(&[two_keys, txn(end, vec![scan, append("c-1")])])
+        };
+        assert!(matches!(check(End::Aborted), Err(Problem::Unexercised(_))));
+        assert_eq!(check(End::Committed), Ok(()));
     }
 }

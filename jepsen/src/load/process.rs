@@ -170,6 +170,7 @@ impl Shared {
                 let extras = Extras { version, receipt, ..Extras::default() };
                 self.recorder.ok(process, now, vec![done], extras)?;
                 self.ok[phase].fetch_add(1, Ordering::SeqCst);
+                self.target.on_success();
             }
             Completion::Mismatch { version } => {
                 *seen = Seen::default();

@@ -21,6 +21,10 @@ use crate::target::eventually;
 /// How long syncs are skipped before a power failure, if that bug is injected. The kernel's background
 /// writeback does not start this soon.
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
+/// On a slow machine they are skipped for longer, until this many operations have succeeded.
+const SKIPPED_OPERATIONS: u64 = 100;
+/// The kernel writes a page back after 30 s.
+const SKIPPED_FOR_MAX: Duration = Duration::from_secs(20);
 
 /// The timeout for rebuilding a node's quarantined replicas.
 pub(super) const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -89,7 +93,8 @@ pub(super) async fn lose_power(bed: &Bed) -> Result<Vec<String>> {
     let nodes: Vec<usize> = (0..bed.cluster.nodes().len()).collect();
     if bed.skips_syncs {
         defects::set_syncs(bed, Syncs::Skipped)?;
-        sleep(SKIPPED_FOR).await;
+        let served = bed.target().await_successes(SKIPPED_OPERATIONS, SKIPPED_FOR_MAX);
+        tokio::join!(sleep(SKIPPED_FOR), served);
     }
     bed.cluster.lose_power(&nodes).await?;
     if bed.skips_syncs {
@@ -168,7 +173,7 @@ fn random_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
 }
 
 /// The files below a directory that are not empty, with their lengths, in a fixed order.
-pub(super) fn files_in(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
+pub(crate) fn files_in(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

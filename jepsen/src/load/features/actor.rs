@@ -122,7 +122,10 @@ impl Actor {
         let (recorder, now) = (&self.shared.recorder, self.shared.nanos());
         let extras = Extras { receipt: Some(Record::receipt(records, error)), ..Extras::default() };
         match error {
-            None => _ = recorder.ok(self.process, now, std::mem::take(&mut self.open), extras)?,
+            None => {
+                recorder.ok(self.process, now, std::mem::take(&mut self.open), extras)?;
+                self.shared.target.on_success();
+            }
             Some(error) if error.may_have_applied() => {
                 self.process = recorder.info(self.process, now, extras)?;
             }

@@ -3,6 +3,7 @@
 //! Every few seconds a watcher calls a barrier, stops reading, or resumes from its position in another region.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -82,6 +83,8 @@ pub(in crate::load) struct Watcher {
     record: checker::Watcher,
     /// The last reported value of each key.
     state: BTreeMap<String, Option<i64>>,
+    /// Whether it got a reset in a run with a purge. It is then checked like an ordinary watcher (spec 1.14).
+    is_purged: bool,
 }
 
 impl Watcher {
@@ -125,7 +128,8 @@ impl Watcher {
             since,
             steps,
         };
-        let mut watcher = Self { actor, level, watch, record, state: BTreeMap::new() };
+        let mut watcher =
+            Self { actor, level, watch, record, state: BTreeMap::new(), is_purged: false };
         if initial {
             if !watcher.receive_until(Instant::now() + PATIENCE, |_, caught_up| caught_up).await? {
                 bail!("{} did not get its initial content in {PATIENCE:?}", watcher.record.name);
@@ -206,7 +210,9 @@ impl Watcher {
     /// Completes an operation in the history, with the steps since the previous one.
     fn end(&mut self, error: Option<&latitude_client::Error>) -> Result<()> {
         let steps = std::mem::take(&mut self.record.steps);
-        self.actor.end(error, &[Record::Watcher(checker::Watcher { steps, ..self.record.clone() })])
+        let every_change = self.record.every_change && !self.is_purged;
+        let record = checker::Watcher { every_change, steps, ..self.record.clone() };
+        self.actor.end(error, &[Record::Watcher(record)])
     }
 
     fn apply(&mut self, events: Vec<Event>) -> Result<()> {
@@ -227,6 +233,7 @@ impl Watcher {
                     let span = Span { start: text(&start), end: end.as_deref().map(text) };
                     self.state.retain(|key, _| !span.contains(key));
                     self.record.steps.push(Step::Reset { span, at });
+                    self.is_purged |= self.actor.shared.has_purge.load(Ordering::SeqCst);
                     continue;
                 }
                 other => bail!("the load does not support the event {other:?}"),
