@@ -505,11 +505,13 @@ impl Table {
     }
 }
 
-/// Whether a cell between tabs has quotes that it does not need, while another cell has none.
+/// Whether a cell between tabs has quotes that it does not need, while another cell has none. Excel also quotes a
+/// cell that has the list separator of its locale.
 fn has_needless_quotes(line: &[u8]) -> bool {
     let cells = || line.split(|byte| *byte == b'\t');
     let is_plain = |text: &[u8]| !text.iter().any(|byte| b"\"\r\n".contains(byte));
-    cells().any(|cell| matches!(cell, [b'"', text @ .., b'"'] if is_plain(text)))
+    let needs_none = |text: &[u8]| is_plain(text) && !text.iter().any(|byte| b",;".contains(byte));
+    cells().any(|cell| matches!(cell, [b'"', text @ .., b'"'] if needs_none(text)))
         && cells().any(is_plain)
 }
 
