@@ -1,4 +1,4 @@
-//! Lints the shell scripts that build and test the packages, and those that check compatibility.
+//! Lints the shell scripts that build and test the packages, and those that check compatibility or show a fault.
 
 use std::process::Command;
 
@@ -7,7 +7,8 @@ use anyhow::Result;
 use crate::cargo::{self, run};
 use crate::packages;
 
-/// Runs shellcheck on every `*.sh` in `deploy` and `tests/packages`, and on the scripts in `tests/compat`.
+/// Runs shellcheck on every `*.sh` in `deploy`, `tests/packages` and `tests/known-faults`, and
+/// on the scripts in `tests/compat`.
 pub(crate) fn check() -> Result<()> {
     packages::ensure_tools(&[("shellcheck", "shellcheck")])?;
     let mut find = Command::new("find");
@@ -15,6 +16,7 @@ pub(crate) fn check() -> Result<()> {
         "deploy",
         "tests/packages",
         "tests/compat",
+        "tests/known-faults",
         "-type",
         "f",
     ]);
