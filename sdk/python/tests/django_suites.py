@@ -201,6 +201,45 @@ class CacheLimits(SimpleTestCase):
             self.assertEqual(cache.get("overlap"), "old")
         self.assertEqual(cache.get("overlap"), "new")
 
+    def test_a_new_session_misses_older_values_until_its_replica_proves_to_be_fresh(self) -> None:
+        get, outdated, is_blocked = latitude.Client.get, dict[bytes, latitude.Entry](), False
+
+        def get_in_a_cut(handle: latitude.Client, name: bytes) -> latitude.Entry:
+            nonlocal is_blocked
+            if is_blocked:
+                is_blocked = False
+                raise latitude.LatitudeError("REPLICA_BEHIND", "")
+            if "max_staleness" in handle._inner._options:
+                raise latitude.LatitudeError("STALENESS_UNPROVED", "")
+            return outdated.get(name) or get(handle, name)
+
+        self.enterContext(mock.patch.object(_shared, "_PROOF_PAUSE_SECONDS", 1))
+        for way in "cleared", "evicted":
+            url = f"{URL}/{way}"
+            backend, neighbour = LatitudeCache(url, {}), LatitudeCache(url, {"KEY_PREFIX": "other"})
+            neighbour.set("kept", 1)
+            backend.set("gone", 1)
+            name = backend._name("gone", None)
+            outdated[name] = _shared.keyspace(url, "cache").db.get(name)
+            if way == "cleared":
+                backend.clear()
+            else:
+                backend.delete("gone")
+                with mock.patch.object(_shared, "_WRITTEN_KEYS_MAX", 1):
+                    backend.set_many({"first": 1, "second": 1})
+            with mock.patch.object(latitude.Client, "get", get_in_a_cut):
+                self.assertEqual(neighbour.get("kept"), 1)
+                is_blocked = True
+                self.assertIsNone(backend.get("gone"))
+                time.sleep(_shared._PROOF_PAUSE_SECONDS)
+                self.assertIsNone(backend.get("gone"))
+                backend.set("new", 1)
+                self.assertEqual(backend.get("new"), 1)
+            deadline = time.monotonic() + 60
+            while neighbour.get("kept") is None:
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.05)
+
     def test_the_default_keyspace_is_rejected(self) -> None:
         with self.assertRaisesMessage(ImproperlyConfigured, "its own keyspace"):
             LatitudeCache(f"{URL}/default", {}).get("key")

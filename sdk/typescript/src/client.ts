@@ -119,6 +119,11 @@ export class Client {
     return { id: clusterId, isReplaced: isForeign };
   }
 
+  /** @internal The number of the session's resets, and a time above every version that the client has seen. */
+  get progress(): { resets: number; time: bigint } {
+    return { resets: this.#context.session.generation, time: this.#context.nodes.ids.birth };
+  }
+
   /** Closes this handle and all that share its connection, with their watches. Locks expire after their TTL. */
   close(): void {
     this.#context.nodes.close();

@@ -34,6 +34,11 @@ export class Ids {
   #clockMs = 0;
   #at = new Moment();
 
+  /** It is above the clock of every reply so far. */
+  get birth(): bigint {
+    return this.#birth;
+  }
+
   /** Takes the clock of a reply. Later births are above it. */
   observe(clock: bigint): void {
     if (!clock) return;

@@ -8,6 +8,7 @@ import { text } from "./data.js";
 import { invalid, LatitudeError } from "./errors.js";
 import { key as joinParts } from "./keys.js";
 import * as ops from "./ops.js";
+import type { Options } from "./options.js";
 import { isCurrent } from "./own-writes.js";
 import type { Entry } from "./results.js";
 import { warn } from "./warn.js";
@@ -65,8 +66,10 @@ export class KeyvLatitude extends EventEmitter {
   async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
     const stored = keys.map((key) => this.#prefix + key);
     return this.#run(async (db) => {
-      const times = stored.map((key) => this.#database.writes.timeOf(key));
-      return (await read(db, stored)).map((entry, index) => (isCurrent(entry, times[index]) ? (text(entry.value) as Value) : undefined));
+      const { writes } = this.#database;
+      const times = stored.map((key) => writes.timeOf(key));
+      const entries = await writes.readCurrent(db, (options) => read(db, stored, options));
+      return entries.map((entry, index) => (entry && isCurrent(entry, times[index]) ? (text(entry.value) as Value) : undefined));
     });
   }
 
@@ -117,17 +120,22 @@ export class KeyvLatitude extends EventEmitter {
   /** Deletes the keys of the namespace. It needs a quorum, and can miss the latest writes of other processes. */
   async clear(): Promise<void> {
     const prefix = this.#prefix;
-    await this.#run((db) => db.deletePrefix(prefix));
+    await this.#run(async (db) => {
+      await db.deletePrefix(prefix);
+      this.#database.writes.addClear(db);
+    });
   }
 
   /** The keys of the namespace with their values, in key order. */
   async *iterator<Value>(): AsyncGenerator<[key: string, value: Awaited<Value>], void> {
     const prefix = this.#prefix;
     const db = await this.#database.open();
-    const times = this.#database.writes.copy();
+    const [times, floor] = [this.#database.writes.copy(), this.#database.writes.floor(db)];
     for await (const entry of db.scan(prefix)) {
       const key = text(entry.key.subarray(Buffer.byteLength(prefix)));
-      if (isCurrent(entry, times.get(prefix + key))) yield [key, text(entry.value) as Awaited<Value>];
+      if (!isCurrent(entry, times.get(prefix + key))) continue;
+      const value = isCurrent(entry, floor) ? text(entry.value) : await this.get(key);
+      if (value !== undefined) yield [key, value as Awaited<Value>];
     }
   }
 
@@ -170,8 +178,8 @@ export class KeyvLatitude extends EventEmitter {
 export default KeyvLatitude;
 
 /** A batch, because `getMany` reads at most 128 keys. */
-async function read(db: Client, keys: string[]): Promise<Entry[]> {
-  return succeeded(await db.batch(keys.map((key) => ops.get(key)))) as Entry[];
+async function read(db: Client, keys: string[], options?: Options): Promise<Entry[]> {
+  return succeeded(await db.batch(keys.map((key) => ops.get(key)), options)) as Entry[];
 }
 
 function write(key: string, { value, ttl }: KeyvLatitudeEntry): ops.Operation {

@@ -2,7 +2,7 @@
 
 import re
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from .. import _url
 from .._blocking import Client, connect
 from .._nodes import Nodes
+from .._wait import now
 from ..errors import LatitudeError, UnknownOutcomeError
 from ..ops import Operation
 from ..results import Entry, Level, Written
@@ -24,6 +25,8 @@ _TTL_SECONDS_MAX = 3650 * 86400
 # A keyspace with such a name exists while its restore is unfinished.
 _RESTORE = re.compile(r"restore\.[0-9a-f]{16}")
 _WRITTEN_KEYS_MAX = 10_000
+# The timeout of a read that proves its replica fresh, and the pause after a failure. In a cut, each such read fails.
+_PROOF_SECONDS, _PROOF_PAUSE_SECONDS = 0.5, 5.0
 
 
 @dataclass(slots=True)
@@ -35,6 +38,12 @@ class Keyspace:
     level: Level
     # The version times of the keys that the cache has written last, by their hashes. The latest write is last.
     _written: OrderedDict[int, int] = field(default_factory=OrderedDict)
+    # The newest time of a write that `_written` lacks: an evicted one, or a `clear`.
+    _forgotten: int = 0
+    # The end of the last blocked session, on the cluster's clock and on this machine's.
+    _replaced_time: int = 0
+    _replaced_at: float = 0.0
+    _next_proof_at: float = 0.0
 
     def remember(self, key: bytes, result: Entry | Written | LatitudeError) -> None:
         """Takes the result of a write."""
@@ -43,11 +52,39 @@ class Keyspace:
                 self._written[hash(key)] = max(result.version.time, self.written_at(key))
                 self._written.move_to_end(hash(key))
                 if len(self._written) > _WRITTEN_KEYS_MAX:
-                    self._written.popitem(last=False)
+                    self._forgotten = max(self._forgotten, self._written.popitem(last=False)[1])
+
+    def remember_clear(self) -> None:
+        with nodes(self.db).lock:
+            self._forgotten = max(self._forgotten, nodes(self.db).ids.reserve().birth)
 
     def written_at(self, key: bytes) -> int:
         """An entry whose version has a lower time has lost to a write of this process."""
         return self._written.get(hash(key), 0)
+
+    def replace_session(self) -> None:
+        with nodes(self.db).lock:
+            self._replaced_at, self._next_proof_at = now(), now() + _PROOF_PAUSE_SECONDS
+            self._replaced_time = nodes(self.db).ids.reserve().birth
+        self.db = self.db.session()
+
+    def read_current(self, db: Client, read: Callable[[Client], list[Entry]]) -> list[Entry]:
+        """Omits the entries that a forgotten write of an earlier session may have deleted or replaced.
+
+        They return once their replica proves that it has all writes from the time of that session.
+        """
+        with nodes(db).lock:
+            floor, replaced_at = min(self._forgotten, self._replaced_time), self._replaced_at
+        entries = read(db)
+        current = [entry for entry in entries if not entry.version or entry.version.time >= floor]
+        if len(current) < len(entries) and now() >= self._next_proof_at:
+            # The bound counts from the time at which the replica serves the read.
+            staleness = now() - replaced_at - _PROOF_SECONDS
+            try:
+                return read(db.keyspace(self.name, max_staleness=staleness, timeout=_PROOF_SECONDS))
+            except LatitudeError:
+                self._next_proof_at = now() + _PROOF_PAUSE_SECONDS
+        return current
 
 
 _keyspaces: dict[tuple[str, str], Keyspace] = {}

@@ -170,6 +170,7 @@ class LatitudeCache(BaseCache):
     def clear(self) -> None:
         """Deletes the entries with this cache's `KEY_PREFIX`. It can miss the latest writes of other processes."""
         self._call(lambda db: db.delete_prefix(self._prefix()))
+        _shared.keyspace(self._url, "cache").remember_clear()
         self._call(lambda db: db.delete_prefix(_OLD_PREFIX))
 
     def _prefix(self) -> bytes:
@@ -219,7 +220,7 @@ class LatitudeCache(BaseCache):
         keyspace = _shared.keyspace(self._url, "cache")
         # A write that overlaps the read must not turn it into a miss.
         times = {name: keyspace.written_at(name) for name in names}
-        entries = self._call(lambda db: read(db, times))
+        entries = self._call(lambda db: keyspace.read_current(db, lambda handle: read(handle, times)))
         return {entry.key: entry.value for entry in entries if entry.version and entry.version.time >= times[entry.key]}
 
     def _delete(self, names: list[bytes]) -> None:
@@ -250,7 +251,7 @@ class LatitudeCache(BaseCache):
             if not error.blocks_session:
                 raise
             if keyspace.db is db:
-                keyspace.db = db.session()
+                keyspace.replace_session()
             if isinstance(error, UnknownOutcomeError):
                 raise
         return requests(keyspace.db)

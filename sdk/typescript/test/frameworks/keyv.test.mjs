@@ -2,6 +2,7 @@
 
 import { once } from "node:events";
 import { createServer } from "node:net";
+import { setTimeout } from "node:timers/promises";
 
 import keyvTestSuite, { keyvIteratorTests } from "@keyv/test-suite";
 import Keyv from "keyv";
@@ -96,6 +97,43 @@ test("a call is repeated after the client has given up its session", async () =>
     expect(await call()).toBe(result);
   }
   batch.mockRestore();
+});
+
+test.each(["cleared", "evicted"])("a new session misses a value that was %s, until its replica is fresh", async (way) => {
+  const [store, neighbour] = [0, 1].map(() => new KeyvLatitude({ url: `${node.url}/${way}`, timeoutMs }));
+  stores.push(store, neighbour);
+  neighbour.namespace = "other";
+  await neighbour.set("kept", "v");
+  await store.set("gone", "old");
+  const entry = await db.keyspace(way).get("/gone");
+  const client = Object.getPrototypeOf(db);
+  const [batch, scan] = [vi.spyOn(client, "batch"), vi.spyOn(client, "scan")];
+  if (way === "cleared") await store.clear();
+  else {
+    await store.delete("gone");
+    batch.mockImplementationOnce(async (writes) => writes.map(() => ({ version: { time: 1n } })));
+    await store.setMany(Array.from({ length: 10_000 }, (_, index) => ({ key: `${index}`, value: "" })));
+  }
+  expect(await neighbour.get("kept")).toBe("v");
+
+  const progress = Object.getOwnPropertyDescriptor(client, "progress").get;
+  const reset = vi.spyOn(client, "progress", "get").mockImplementation(function () {
+    return { ...progress.call(this), resets: 1 };
+  });
+  let proofs = 0;
+  batch.mockImplementation(async (_, options) => (options ? (proofs++, [new LatitudeError("STALENESS_UNPROVED", "")]) : [entry]));
+  scan.mockImplementation(() => [entry]);
+  expect(await Array.fromAsync(store.iterator())).toEqual([]);
+  do {
+    expect(await store.get("gone")).toBeUndefined();
+    await setTimeout(50);
+    // A proof follows a pause of 5 s, so only one of the two tests waits for it.
+  } while (way === "cleared" && !proofs);
+  [batch, scan].forEach((method) => method.mockRestore());
+  await store.set("new", "v");
+  expect(await store.get("new")).toBe("v");
+  if (way === "cleared") await expect.poll(() => neighbour.get("kept"), { timeout: timeoutMs }).toBe("v");
+  reset.mockRestore();
 });
 
 test("a read that overlaps a write of its key is no miss", async () => {
