@@ -77,8 +77,8 @@ func (c *Client) CreateKeyspace(ctx context.Context, name string, settings Keysp
 }
 
 // EnsureKeyspace creates a keyspace unless it exists. It changes no settings, and fails with the
-// reason KEYSPACE_EXISTS if Type, Group or LogOnly differ. Another Place is logged as a warning. It
-// takes [Timeout].
+// reason KEYSPACE_EXISTS if Type, Group or LogOnly differ, or if voters can be outside the regions of
+// Place. Any other difference in Place is logged as a warning. It takes [Timeout].
 func (c *Client) EnsureKeyspace(ctx context.Context, name string, settings KeyspaceSettings, opts ...Option) (KeyspaceInfo, error) {
 	_, invalidSettings := settings.request(name)
 	deadline, err := c.adminDeadline(ctx, opts)
@@ -95,8 +95,7 @@ func (c *Client) EnsureKeyspace(ctx context.Context, name string, settings Keysp
 			return KeyspaceInfo{}, cmp.Or(unknown, err)
 		}
 		if at := slices.IndexFunc(all, func(found KeyspaceInfo) bool { return found.Name == name }); at >= 0 {
-			all[at].warnOfPlacement(settings.Place)
-			return all[at], all[at].match(settings)
+			return all[at], cmp.Or(all[at].match(settings), all[at].checkPlacement(settings.Place))
 		}
 		created, err := c.CreateKeyspace(ctx, name, settings, opts...)
 		switch {
@@ -215,15 +214,24 @@ func (s KeyspaceSettings) request(name string) (request *pb.CreateKeyspaceReques
 	return request, cmp.Or(err, checkKeyspaceName(name))
 }
 
-func (k KeyspaceInfo) warnOfPlacement(wanted []Replicas) {
+func (k KeyspaceInfo) checkPlacement(wanted []Replicas) error {
 	if len(wanted) == 0 || slices.Equal(k.Place, wanted) {
-		return
+		return nil
 	}
 	found := "automatic"
 	if len(k.Place) > 0 {
 		found = fmt.Sprint(k.Place)
 	}
-	warn(fmt.Sprintf("the placement of the keyspace %q is %s, not %v: change it with `latitude admin keyspace set`", k.Name, found, wanted))
+	message := fmt.Sprintf("the placement of the keyspace %q is %s, not %v: change it with `latitude admin keyspace set`", k.Name, found, wanted)
+	isOutside := func(voters Replicas) bool {
+		return !slices.ContainsFunc(wanted, func(allowed Replicas) bool { return allowed.Region == voters.Region })
+	}
+	// Other numbers only warn, so that a program still starts while an operator changes them.
+	if len(k.Place) == 0 || slices.ContainsFunc(k.Place, isOutside) {
+		return newError("KEYSPACE_EXISTS", "%s", message)
+	}
+	warn(message)
+	return nil
 }
 
 // match compares the settings that cannot be changed.

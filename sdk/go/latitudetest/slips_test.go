@@ -116,15 +116,19 @@ func TestAnImpossibleScanWarns(t *testing.T) {
 	}
 }
 
-func TestAnotherPlacementWarns(t *testing.T) {
+func TestAnotherPlacementWarnsOrFailsOutsideItsRegions(t *testing.T) {
 	_, db := start(t)
 	ctx, warnings := t.Context(), captureWarnings(t)
 	own := []latitude.Replicas{{Region: must(db.Get(ctx, "k")).Receipt.Region, Count: 1}}
-	for _, place := range [][]latitude.Replicas{own, own, nil, {{Region: "mars", Count: 3}}} {
+	mars := latitude.Replicas{Region: "mars", Count: 3}
+	for _, place := range [][]latitude.Replicas{own, own, nil, {own[0], mars}} {
 		equal(t, warnings.String(), "")
 		must(db.EnsureKeyspace(ctx, "placed", latitude.KeyspaceSettings{Place: place}))
 	}
 	mentions(t, warnings, "mars 3")
+	for name, place := range map[string][]latitude.Replicas{"placed": {mars}, "default": own} {
+		mentions(t, errorOf(db.EnsureKeyspace(ctx, name, latitude.KeyspaceSettings{Place: place})), "placement")
+	}
 }
 
 func TestAHandleAllowsTheLevelsThatItAccepts(t *testing.T) {

@@ -117,10 +117,14 @@ def _check_match(existing: KeyspaceInfo, wanted: KeyspaceInfo) -> None:
             message = f"the keyspace {existing.name!r} exists with {setting}={found!r} instead of {expected!r}"
             raise LatitudeError("KEYSPACE_EXISTS", message)
     if wanted.place and list(wanted.place.items()) != list(existing.place.items()):
-        warn(
+        message = (
             f"the placement of the keyspace {existing.name!r} is {existing.place or 'automatic'}, not {wanted.place}: "
             "change it with `latitude admin keyspace set`"
         )
+        # Other numbers only warn, so that a program still starts while an operator changes them.
+        if not existing.place or existing.place.keys() - wanted.place.keys():
+            raise LatitudeError("KEYSPACE_EXISTS", message)
+        warn(message)
 
 
 def _info(status: admin.KeyspaceStatus | admin.CreateKeyspaceRequest) -> KeyspaceInfo:

@@ -602,7 +602,10 @@ class Client:
         timeout: Seconds | None = None,
         **settings: Unpack[KeyspaceSettings],
     ) -> KeyspaceInfo:
-        """Creates a keyspace unless it exists. It raises KEYSPACE_EXISTS if `type`, `group` or `log_only` differ."""
+        """Creates a keyspace unless it exists.
+
+        It raises KEYSPACE_EXISTS if `type`, `group` or `log_only` differ, or if voters can be outside `place`.
+        """
         request = _keyspaces.request(name, type, settings)
         return await _keyspaces.ensure(self._context, request, self._admin_deadline(timeout))
 

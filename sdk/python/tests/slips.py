@@ -217,13 +217,16 @@ class Slips(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(LatitudeError, "'hot' in keyspace.*use `read`"):
             self.db.transaction(in_two_ranges, timeout=3)
 
-    def test_another_placement_warns(self) -> None:
+    def test_another_placement_warns_or_fails_outside_its_regions(self) -> None:
         place = {self.db.get("k").receipt.region: 1}
         with warnings.catch_warnings(action="error"):
             for wanted in place, place, {}:
                 self.db.ensure_keyspace("placed", place=wanted)
         with self.assertWarnsRegex(LatitudeWarning, "placement.*'mars': 3"):
-            self.assertEqual(self.db.ensure_keyspace("placed", place={"mars": 3}).place, place)
+            self.assertEqual(self.db.ensure_keyspace("placed", place=place | {"mars": 3}).place, place)
+        for name, wanted in ("placed", {"mars": 3}), ("default", place):
+            with self.assertRaisesRegex(LatitudeError, "KEYSPACE_EXISTS.*placement"):
+                self.db.ensure_keyspace(name, place=wanted)
 
     def test_a_handle_allows_the_levels_that_it_accepts(self) -> None:
         handle = self.db.keyspace("default", accept=["causal"])

@@ -145,7 +145,10 @@ export class Client {
     return this.#keyspaces("createKeyspace", options).create(name, options);
   }
 
-  /** Creates a keyspace unless it exists. Fails with KEYSPACE_EXISTS if its `type`, `group` or `logOnly` differ. */
+  /**
+   * Creates a keyspace unless it exists. Fails with KEYSPACE_EXISTS if its `type`, `group` or `logOnly` differ, or if its
+   * voters can be outside `place`.
+   */
   async ensureKeyspace(name: string, options: KeyspaceSettings & Limits = {}): Promise<KeyspaceInfo> {
     return this.#keyspaces("ensureKeyspace", options).ensure(name, options);
   }

@@ -65,7 +65,7 @@ export class Keyspaces {
         if (!mayExist || now() + PAUSE_MS >= this.deadline) throw unknown ?? error;
       }
     }
-    warnOfPlacement(matching(found, settings), settings);
+    checkPlacement(matching(found, settings), settings);
     return found;
   }
 
@@ -158,11 +158,15 @@ function matching(found: KeyspaceInfo, { type = "register", group = "", logOnly 
   throw new LatitudeError("KEYSPACE_EXISTS", `the keyspace "${found.name}" exists with \`${setting}\` ${values}`);
 }
 
-function warnOfPlacement({ name, place }: KeyspaceInfo, settings: KeyspaceSettings): void {
+function checkPlacement({ name, place }: KeyspaceInfo, settings: KeyspaceSettings): void {
   const [found, wanted] = [JSON.stringify(place), JSON.stringify(settings.place ?? {})];
   if (wanted === "{}" || wanted === found) return;
   const difference = `${found === "{}" ? "automatic" : found}, not ${wanted}`;
-  warn(`the placement of the keyspace "${name}" is ${difference}: change it with \`latitude admin keyspace set\``);
+  const message = `the placement of the keyspace "${name}" is ${difference}: change it with \`latitude admin keyspace set\``;
+  // Other numbers only warn, so that a program still starts while an operator changes them.
+  const isInside = found !== "{}" && Object.keys(place).every((region) => Object.hasOwn(settings.place!, region));
+  if (!isInside) throw new LatitudeError("KEYSPACE_EXISTS", message);
+  warn(message);
 }
 
 function info(raw: pb.KeyspaceStatus): KeyspaceInfo {

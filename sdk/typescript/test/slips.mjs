@@ -193,12 +193,15 @@ test("a lost transaction names the key", async () => {
   await assert.rejects(db.transaction(work, { timeoutMs: 3000 }), /"hot" in keyspace/);
 });
 
-test("another placement warns", async () => {
+test("another placement warns, or fails outside its regions", async () => {
   const own = { [(await db.get("k")).receipt.region]: 1 };
   for (const place of [own, own, undefined]) await db.ensureKeyspace("placed", { place });
   warned(/^$/);
-  await db.ensureKeyspace("placed", { place: { mars: 3 } });
+  await db.ensureKeyspace("placed", { place: { ...own, mars: 3 } });
   warned(/placement.*"mars":3/);
+  for (const [name, place] of [["placed", { mars: 3 }], ["default", own]]) {
+    await assert.rejects(db.ensureKeyspace(name, { place }), { reason: "KEYSPACE_EXISTS", message: /placement/ });
+  }
 });
 
 test("a handle allows the levels that it accepts", async () => {
