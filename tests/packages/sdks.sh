@@ -5,7 +5,9 @@
 #
 # Each accepted failure has a patch in sdks/, which gives the reason, names the tests in `Fails:` lines, and corrects
 # them. With the new SDKs, exactly these tests must fail, and they must pass with the patches. So an accepted failure
-# hides no later assertion. A patch with `Fails: build` is needed to compile the tests, and is applied first.
+# hides no later assertion. Languages after a test's name limit the failure to their SDKs. A patch with the line
+# `Also with the old SDKs.` counts for those too. One with `Fails: build` is applied first: the tests need it to compile
+# or to connect, or it corrects a unit test of Go.
 # shellcheck source=tests/packages/lib.sh
 source "$(dirname "$0")/lib.sh"
 shopt -s nullglob
@@ -92,12 +94,26 @@ apply_patches() {
     done
 }
 
+# Runs the selected tests. Exactly those that the patches name must fail, and they must pass with the patches.
+check_selected() {
+    run_tests "$SCRATCH/selected"
+    awk -v sdk="$SDK" '$1 == "Fails:" && /::/ && (NF == 2 || sdk == "all" || $0 ~ " " sdk "( |$)") { print $2 }' \
+        /dev/null "${PATCHES[@]}" | select_sdk > "$SCRATCH/explained"
+    diff "$SCRATCH"/{explained,failed} || fail "the tests with > fail without a patch, and those with < need none"
+    [ -s "$SCRATCH/explained" ] || return 0
+
+    step "the explained failures, with their patches"
+    apply_patches '.*::'
+    run_tests "$SCRATCH/explained"
+    expect "" cat "$SCRATCH/failed"
+}
+
 old_sdks() {
+    mapfile -t PATCHES < <(grep -lx 'Also with the old SDKs.' /dev/null "${PATCHES[@]}" || true)
     enter_release
     # The other tests use scripted nodes, so the new program cannot affect them.
     list_tests | grep -P '^(sdks::(?!wire::)|(guide|serving|users)::)' > "$SCRATCH/selected"
-    run_tests "$SCRATCH/selected"
-    expect "" cat "$SCRATCH/failed"
+    check_selected
 }
 
 new_sdks() {
@@ -109,15 +125,7 @@ new_sdks() {
         ! grep -q 'no test' "$SCRATCH/output" || fail "Go has run no test"
     fi
     list_tests > "$SCRATCH/selected"
-    run_tests "$SCRATCH/selected"
-    sed -n '/::/s/^Fails: //p' /dev/null "${PATCHES[@]}" | select_sdk > "$SCRATCH/explained"
-    diff "$SCRATCH"/{explained,failed} || fail "the tests with > fail without a patch, and those with < need none"
-    [ -s "$SCRATCH/explained" ] || return 0
-
-    step "the explained failures, with their patches"
-    apply_patches '.*::'
-    run_tests "$SCRATCH/explained"
-    expect "" cat "$SCRATCH/failed"
+    check_selected
 }
 
 need_debian patch
