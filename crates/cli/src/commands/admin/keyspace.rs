@@ -76,8 +76,8 @@ pub(crate) struct CreateKeyspaceArgs {
     /// The name: 1 to 64 letters, digits, '-', '_' and '.', starting with a letter
     #[arg(value_name = "NAME")]
     name: String,
-    /// Succeed if the keyspace exists with the same --type, --group and --log-only. Its other settings stay as they
-    /// are
+    /// Succeed if the keyspace exists with the same --type, --group and --log-only, and with voters only in the regions of
+    /// --place. Its other settings stay as they are
     #[arg(long)]
     if_not_exists: bool,
     /// The type of all values in the keyspace. It cannot be changed later

@@ -12,8 +12,9 @@ impl Admin {
     /// keyspace exists, it needs neither a quorum nor the right to create one.
     ///
     /// # Errors
-    /// [`Reason::KeyspaceExists`] if the keyspace has another type, group separator or `log_only`. The other
-    /// settings of an existing keyspace stay as they are. Another placement than the requested one is logged as a warning.
+    /// [`Reason::KeyspaceExists`] if the keyspace has another type, group separator or `log_only`, or if its voters can be
+    /// outside the requested regions. The other settings of an existing keyspace stay as they are. Any other difference
+    /// from the requested placement is logged as a warning.
     pub async fn ensure_keyspace(
         &self,
         request: v1::CreateKeyspaceRequest,
@@ -26,7 +27,7 @@ impl Admin {
                 self.keyspaces().await.map_err(|error| unknown.clone().unwrap_or(error))?;
             if let Some(found) = listed.into_iter().find(|found| found.name == request.name) {
                 check_match(&found, &request)?;
-                if let Some(warning) = placement_warning(&found, &request) {
+                if let Some(warning) = check_placement(&found, &request)? {
                     log_once(warning);
                 }
                 return Ok(found);
@@ -51,21 +52,32 @@ impl Admin {
     }
 }
 
-fn placement_warning(
+/// Returns a warning if only the numbers or the order differ, so that a program still starts while an operator changes them.
+fn check_placement(
     found: &v1::KeyspaceStatus,
     wanted: &v1::CreateKeyspaceRequest,
-) -> Option<String> {
+) -> Result<Option<String>> {
+    if wanted.place.is_empty() || wanted.place == found.place {
+        return Ok(None);
+    }
     let shown = |place: &[v1::RegionReplicas]| {
         let regions: Vec<_> =
             place.iter().map(|voters| format!("{}={}", voters.region, voters.replicas)).collect();
         if regions.is_empty() { "automatic".to_owned() } else { regions.join(",") }
     };
-    (!wanted.place.is_empty() && wanted.place != found.place).then(|| {
-        format!(
-            "the placement of the keyspace {:?} is {}, not {}: change it with `latitude admin keyspace set`",
-            found.name, shown(&found.place), shown(&wanted.place)
-        )
-    })
+    let message = format!(
+        "the placement of the keyspace {:?} is {}, not {}: change it with `latitude admin keyspace set`",
+        found.name,
+        shown(&found.place),
+        shown(&wanted.place)
+    );
+    let is_wanted = |voters: &v1::RegionReplicas| {
+        wanted.place.iter().any(|wanted| wanted.region == voters.region)
+    };
+    if found.place.is_empty() || !found.place.iter().all(is_wanted) {
+        return Err(Error::new(Reason::KeyspaceExists, message));
+    }
+    Ok(Some(message))
 }
 
 fn check_match(found: &v1::KeyspaceStatus, wanted: &v1::CreateKeyspaceRequest) -> Result<()> {
@@ -95,16 +107,32 @@ fn check_match(found: &v1::KeyspaceStatus, wanted: &v1::CreateKeyspaceRequest) -
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_a_requested_placement_that_differs_gives_a_warning() {
-        let eu = [v1::RegionReplicas { region: "eu".into(), replicas: 3 }];
-        let warning = |found: &[v1::RegionReplicas], wanted: &[v1::RegionReplicas]| {
-            placement_warning(
-                &v1::KeyspaceStatus { place: found.to_vec(), ..Default::default() },
-                &v1::CreateKeyspaceRequest { place: wanted.to_vec(), ..Default::default() },
-            )
+    fn check(found: &[(&str, u32)], wanted: &[(&str, u32)]) -> Result<Option<String>> {
+        let place = |voters: &[(&str, u32)]| {
+            let region = |&(region, replicas): &(&str, u32)| v1::RegionReplicas {
+                region: region.into(),
+                replicas,
+            };
+            voters.iter().map(region).collect()
         };
-        assert_eq!((warning(&eu, &eu), warning(&eu, &[])), (None, None));
-        assert!(warning(&[], &eu).unwrap().contains("is automatic, not eu=3"));
+        check_placement(
+            &v1::KeyspaceStatus { place: place(found), ..Default::default() },
+            &v1::CreateKeyspaceRequest { place: place(wanted), ..Default::default() },
+        )
+    }
+
+    #[test]
+    fn voters_outside_the_requested_regions_are_an_error() {
+        for found in [&[][..], &[("us", 3)], &[("eu", 2), ("us", 1)]] {
+            assert_eq!(check(found, &[("eu", 3)]).unwrap_err().reason, Reason::KeyspaceExists);
+        }
+    }
+
+    #[test]
+    fn any_other_difference_from_a_requested_placement_is_a_warning() {
+        let eu = [("eu", 3)];
+        assert_eq!((check(&eu, &eu).unwrap(), check(&eu, &[]).unwrap()), (None, None));
+        let warning = check(&eu, &[("eu", 2), ("us", 1)]).unwrap().unwrap();
+        assert!(warning.contains("is eu=3, not eu=2,us=1"), "{warning}");
     }
 }
