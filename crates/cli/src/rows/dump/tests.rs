@@ -352,7 +352,7 @@ async fn a_row_that_may_be_the_text_of_postgres_needs_a_flag() {
         ("a\tC:\\temp\\docs", &[r"a=C:\temp\docs"][..]),
         ("a,1\\n2", &[r"a=1\n2"]),
         ("\"a\"\t\"1\"", &["a=1"]),
-        ("a\t\"Rome, Italy\"", &["a=Rome, Italy"]),
+        ("a\t1\nb\t\"Rome, Italy\"", &["a=1", "b=Rome, Italy"]),
         ("a\t1\n\\.", &["a=1", "2 LINE_CELLS"]),
     ] {
         assert_eq!(read(line, flags).await, found, "{line:?}");
