@@ -7472,9 +7472,11 @@ func (x *SetRoleRequest) GetReplace() bool {
 }
 
 type SetRoleReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in `SetUserReply`.
+	UnconfirmedNodes []uint32 `protobuf:"varint,1,rep,packed,name=unconfirmed_nodes,json=unconfirmedNodes,proto3" json:"unconfirmed_nodes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SetRoleReply) Reset() {
@@ -7505,6 +7507,13 @@ func (x *SetRoleReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SetRoleReply.ProtoReflect.Descriptor instead.
 func (*SetRoleReply) Descriptor() ([]byte, []int) {
 	return file_latitude_v1_admin_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *SetRoleReply) GetUnconfirmedNodes() []uint32 {
+	if x != nil {
+		return x.UnconfirmedNodes
+	}
+	return nil
 }
 
 type ListUsersRequest struct {
@@ -10359,8 +10368,9 @@ const file_latitude_v1_admin_proto_rawDesc = "" +
 	"\x0eSetRoleRequest\x12*\n" +
 	"\x04role\x18\x01 \x01(\v2\x16.latitude.v1.RoleGrantR\x04role\x12\x16\n" +
 	"\x06remove\x18\x02 \x01(\bR\x06remove\x12\x18\n" +
-	"\areplace\x18\x03 \x01(\bR\areplace\"\x0e\n" +
-	"\fSetRoleReply\"\x12\n" +
+	"\areplace\x18\x03 \x01(\bR\areplace\";\n" +
+	"\fSetRoleReply\x12+\n" +
+	"\x11unconfirmed_nodes\x18\x01 \x03(\rR\x10unconfirmedNodes\"\x12\n" +
 	"\x10ListUsersRequest\"g\n" +
 	"\x0eListUsersReply\x12'\n" +
 	"\x05users\x18\x01 \x03(\v2\x11.latitude.v1.UserR\x05users\x12,\n" +
