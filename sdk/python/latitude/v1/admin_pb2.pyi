@@ -1313,8 +1313,10 @@ class SetRoleRequest(_message.Message):
     def __init__(self, role: _Optional[_Union[RoleGrant, _Mapping]] = ..., remove: _Optional[bool] = ..., replace: _Optional[bool] = ...) -> None: ...
 
 class SetRoleReply(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("unconfirmed_nodes",)
+    UNCONFIRMED_NODES_FIELD_NUMBER: _ClassVar[int]
+    unconfirmed_nodes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, unconfirmed_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListUsersRequest(_message.Message):
     __slots__ = ()
