@@ -275,8 +275,12 @@ impl Catalog {
         let is_last = own.moments.is_some_and(|moments| moments.last() == moment.time);
         let mut earlier = self.steps.range(..moment.manifest).map(|(_, step)| step);
         let previous = earlier.rfind(|step| step.moments.is_some() && step.cluster == own.cluster);
+        // An operator selects the previous save by the millisecond of its moment, with which this save begins.
+        let previous_end = previous.and_then(|step| step.moments).map(|moments| moments.last());
+        let is_previous =
+            !is_last && previous_end.is_some_and(|end| end.unix_ms() == moment.time.unix_ms());
         let mut gaps = Vec::new();
-        for step in previous.filter(|_| !is_last).into_iter().chain([own]) {
+        for step in previous.filter(|_| !is_last).into_iter().chain((!is_previous).then_some(own)) {
             let undecided = step
                 .undecided
                 .iter()

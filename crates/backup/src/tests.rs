@@ -160,7 +160,9 @@ async fn the_gaps_of_a_save_last_until_the_last_moment_of_the_next_save() {
         };
     })
     .await;
-    for (ms, gaps) in [(20, "n1 n2"), (30, "n2"), (39, "n2"), (45, "n3"), (69, "n3"), (70, "")] {
+    let expected =
+        [(20, "n1 n2"), (30, "n2"), (39, "n2"), (40, ""), (41, "n3"), (69, "n3"), (70, "")];
+    for (ms, gaps) in expected {
         assert_eq!(gaps_at(&place, ms).await.join(" "), gaps, "at {ms}");
     }
 }
