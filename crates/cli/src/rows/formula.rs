@@ -97,9 +97,11 @@ impl Apostrophes {
         *self = before.after(line, cells);
         match *self {
             Self::Data if before == Self::Assumed => return Err(RowError::NoExport),
-            Self::Data | Self::Escapes => {}
+            Self::Data | Self::Escapes => return Ok(None),
             Self::InMarkedRows => {
-                restore_marked(line, ends_in_cr, cells);
+                if restore_marked(line, ends_in_cr, cells) {
+                    return Ok(None);
+                }
             }
             Self::Undecided | Self::Assumed => {
                 if restore_marked(line, ends_in_cr, cells) {
@@ -108,7 +110,9 @@ impl Apostrophes {
                 }
             }
         }
-        Ok(None)
+        // A program that saves an export again drops the quotes of its header.
+        let looks_escaped = |cell: &&[u8]| Self::Escapes.unescape(cell).len() < cell.len();
+        Ok(cells.iter().any(looks_escaped).then_some(RowWarning::KeptApostrophe))
     }
 
     /// Reverses [`escape`], if the file is an export.

@@ -382,13 +382,14 @@ impl Table {
         }
         let separator = self.separator();
         // With another separator, a backslash is usually data.
-        let has_tabs = separator == b'\t' && !self.separators.has_escapes;
+        let has_tabs =
+            separator == b'\t' && !self.separators.has_escapes && !self.has_quoted_header;
         if postgres::has_escapes(line, separator)
             && (has_tabs || postgres::has_null(line, separator))
         {
             return Err(if has_tabs { RowError::TextOrEscape } else { RowError::TextOrNull });
         }
-        if has_tabs && !self.has_quoted_header && has_needless_quotes(line) {
+        if has_tabs && has_needless_quotes(line) {
             return Err(RowError::TextOrQuotes);
         }
         Ok(())

@@ -29,6 +29,8 @@ pub(crate) enum RowWarning {
     Backslash,
     /// A formula lost its apostrophe, in a file that may not be an export of 0.6.0.
     Apostrophe,
+    /// A formula kept its apostrophe, in a file that may be an export without the quotes of its header.
+    KeptApostrophe,
 }
 
 impl RowWarning {
@@ -70,6 +72,10 @@ impl RowWarning {
             Self::Apostrophe => {
                 "has an apostrophe before a formula, which was removed: unless 0.6.0 exported the file, \
                  import it again with --keep-apostrophes"
+            }
+            Self::KeptApostrophe => {
+                "has an apostrophe before a formula, which was kept: if the file is an export that another program has \
+                 saved, write its header as key,\"value\" and import it again"
             }
             Self::EscapedQuote => {
                 "has a backslash before a quote, and both were stored: if it is an escape, pass --backslash-escapes"

@@ -283,6 +283,8 @@ async fn a_fully_quoted_table_warns_about_apostrophes_or_keeps_them() {
     let file = "key,value\n\"b\",\"'=1+2\"\n";
     assert_eq!(read(file, "--format csv").await, ["b==1+2", "Apostrophe"]);
     assert_eq!(read(file, "--format csv --keep-apostrophes").await, ["b='=1+2"]);
+    let saved_again = "key,value\r\na,x;'=1\r\n";
+    assert_eq!(read(saved_again, "--format csv").await, ["a=x;'=1", "KeptApostrophe"]);
     let export = "key,value\na,1\n\"b\",\"'=1+2\"\n";
     assert_eq!(read(export, "--format csv").await, ["a=1", "b==1+2"]);
     let export = "key,value\n\"b\",\"'=1+2\"\nc,1\n";
@@ -358,4 +360,6 @@ async fn a_row_that_may_be_the_text_of_postgres_needs_a_flag() {
         assert_eq!(read(line, flags).await, found, "{line:?}");
     }
     assert_eq!(read("key,\"value\"\na,\\N\n", "--format csv").await, [r"a=\N"]);
+    let sheet = "\"key\"\t\"value\"\n\"a\"\t\"D:\\new\"\n";
+    assert_eq!(read(sheet, "--format csv").await, [r"a=D:\new"]);
 }
