@@ -20,6 +20,7 @@ mod playground;
 mod purges;
 mod recovery;
 mod registers;
+mod shell;
 mod supervision;
 mod txn;
 mod watches;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_client::{Client, Error, Keyspace, Level, Reason, Session, Stages};
+use tokio::sync::oneshot;
 
 use crate::address::{Address, PlaceName};
 use crate::failure::Failure;
@@ -28,6 +29,8 @@ pub(crate) struct Context {
     /// The unknown regions that have been reported.
     warned: RefCell<BTreeSet<PlaceName>>,
     mode: Cell<Mode>,
+    /// Wakes the command that waits in [`Self::interrupted`].
+    interrupt: RefCell<Option<oneshot::Sender<()>>>,
     /// The stages of the requests whose full receipt is not printed yet.
     pub(crate) stages: Stages,
 }
@@ -80,6 +83,21 @@ impl Context {
     /// Records that the shell reads its commands from a terminal.
     pub(crate) fn set_at_prompt(&self) {
         self.mode.set(Mode::Prompt);
+    }
+
+    /// Waits for Ctrl-C in an interactive shell, and elsewhere forever. Meanwhile the shell does not cancel the command,
+    /// so the command can report its progress.
+    pub(crate) async fn interrupted(&self) {
+        let (sender, receiver) = oneshot::channel();
+        *self.interrupt.borrow_mut() = Some(sender);
+        if receiver.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Forwards Ctrl-C to the command. Returns `false` if the command does not wait in [`Self::interrupted`].
+    pub(crate) fn forward_interrupt(&self) -> bool {
+        self.interrupt.take().is_some_and(|sender| sender.send(()).is_ok())
     }
 
     /// Records the words of the current command.

@@ -244,8 +244,8 @@ pub(super) async fn run(
     let put = |row| writer.write(row);
     let mut done = tokio::select! {
         done = pipeline::run(&mut pieces, options, put, &mut tally) => done,
-        // The shell handles Ctrl-C itself.
         () = interrupted(), if !context.is_shell() => Err(Aborted::Interrupted),
+        () = context.interrupted() => Err(Aborted::Interrupted),
     };
     drop(progress);
     if let Some(rejects) = &mut rejects {

@@ -226,8 +226,10 @@ impl<'a> Shell<'a> {
                 let run = commands::run_on_cluster(command, &self.context, &mut output);
                 let exit = self.runtime.block_on(async {
                     tokio::select! {
+                        // Install the handler first, or Ctrl-C at a password prompt could kill the shell.
+                        biased;
+                        () = cancelled(&self.context), if cancels => Ok(None),
                         exit = run => exit.map(Some),
-                        () = commands::interrupted(), if cancels => Ok(None),
                     }
                 });
                 match exit {
@@ -287,6 +289,14 @@ impl<'a> Shell<'a> {
             let keyspace = self.context.client(&self.state.connect())?.keyspace(name);
             context::require_keyspace(&keyspace).await
         })
+    }
+}
+
+/// Waits for a Ctrl-C that the running command does not handle itself.
+async fn cancelled(context: &Context) {
+    commands::interrupted().await;
+    while context.forward_interrupt() {
+        commands::interrupted().await;
     }
 }
 

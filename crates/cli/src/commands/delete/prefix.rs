@@ -47,8 +47,9 @@ pub(super) async fn run(
         let mut stop = StopSignals::listen(context)?;
         let ended = tokio::select! {
             done = Box::pin(keyspace.delete_visible(&prefix, &mut deleted)) => Ok(done),
-            // The shell handles Ctrl-C itself.
-            signal = stop.next(), if !context.is_shell() => Err(signal),
+            signal = stop.next(), if !context.is_shell() => Err(Some(signal)),
+            // The shell continues, so there is no signal to die by.
+            () = context.interrupted() => Err(None),
         };
         let saved = session.save();
         let done = match ended {
@@ -63,7 +64,7 @@ pub(super) async fn run(
                 if let Err(failure) = saved {
                     failure.report(output);
                 }
-                return Ok(signals::die_by(signal));
+                return Ok(signal.map_or(Exit::OutcomeUnknown, signals::die_by));
             }
         };
         if done.is_err() && deleted > 0 {
