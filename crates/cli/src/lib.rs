@@ -16,7 +16,7 @@
 //! | `patience` | waits for a silent node that a command cannot do without |
 //! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
 //! | `shown` | the output that the web console shares |
-//! | `input`, `password`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
+//! | `input`, `password`, `question`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
 //! | `address`, `units`, `text` | parsers for addresses, sizes, durations, keys and versions |
 
 pub mod address;
@@ -35,6 +35,7 @@ mod output;
 mod password;
 mod patience;
 mod program;
+mod question;
 mod rows;
 mod session_file;
 pub mod shown;

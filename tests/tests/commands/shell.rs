@@ -68,3 +68,29 @@ async fn an_interrupted_import_prints_its_summary() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs `script` of util-linux")]
+async fn a_cancelled_question_changes_nothing_and_leaves_the_next_line_to_the_shell() -> Result<()>
+{
+    with_node("shell-question", async |cli, _| {
+        cli.ok("admin keyspace create users").await?;
+        cli.ok("put p/1 survivor").await?;
+        let mut shell = shell(cli).await?;
+        let delete = ("delete --prefix p/\n", "[y/N]");
+        let remove = ("admin keyspace drop users\n", "all its keys. Type users to confirm:");
+        for (line, question) in [delete, remove, ("admin node forget n1\n", "to confirm:")] {
+            press(&mut shell, line, question).await?;
+            press(&mut shell, CTRL_C, "cancelled: nothing was changed").await?;
+            press(&mut shell, "get p/1\n", "survivor").await?;
+        }
+        for ((line, question), answer, result) in
+            [(delete, "y\n", "1 key deleted"), (remove, "users\n", "Dropped keyspace users")]
+        {
+            press(&mut shell, line, question).await?;
+            press(&mut shell, answer, result).await?;
+        }
+        quit(shell).await
+    })
+    .await
+}

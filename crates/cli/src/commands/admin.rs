@@ -201,7 +201,7 @@ pub(super) async fn run(
         AdminCommand::Origins(args) => origins::run(args, &client, output).await,
         AdminCommand::Seal(args) => origins::set(&client, OriginState::Sealed, args, output).await,
         AdminCommand::Admit(args) => origins::set(&client, OriginState::Active, args, output).await,
-        AdminCommand::Keyspace(command) => keyspace::run(command, &admin, output).await,
+        AdminCommand::Keyspace(command) => keyspace::run(command, &admin, context, output).await,
         AdminCommand::User(command) => user::run(command, &admin, context, output).await,
         AdminCommand::Role(command) => role::run(command, &admin, output).await,
         AdminCommand::Hot(args) => hot::run(args, &admin, output).await,
@@ -212,7 +212,9 @@ pub(super) async fn run(
         AdminCommand::Moves => moves::run(&admin, output).await,
         AdminCommand::Plan(args) => plan::run(args, &admin, output).await,
         AdminCommand::Range(command) => range::run(command, &admin, output).await,
-        AdminCommand::Node(command) => node::run(command, &client, &args.connect.to, output).await,
+        AdminCommand::Node(command) => {
+            node::run(command, &client, &args.connect.to, context, output).await
+        }
         AdminCommand::Rebalancer(command) => rebalancer::run(command, &admin, output).await,
         AdminCommand::Upgrade(upgrade::UpgradeCommand::Finish) => {
             upgrade::finish(&admin, output).await

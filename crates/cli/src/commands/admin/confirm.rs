@@ -1,24 +1,28 @@
 //! Prompts for confirmation before a change that cannot be undone.
 
-use std::io::BufRead;
-
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::question::{ask, can_ask};
 
 /// Prompts the user to type `name` before an irreversible change. Fails if there is no terminal.
-pub(super) fn confirm(
+pub(super) async fn confirm(
     warning: &str,
     name: &str,
-    terminal: Option<&mut dyn BufRead>,
+    context: &Context,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Some(terminal) = terminal else {
+    let question = format!("{warning} Type {name} to confirm:");
+    let typed = if can_ask() { Some(ask(&question, context, output).await?) } else { None };
+    check(warning, name, typed.as_deref())
+}
+
+/// `typed` is `None` without a terminal.
+fn check(warning: &str, name: &str, typed: Option<&str>) -> Result<(), Failure> {
+    let Some(typed) = typed else {
         return Err(Failure::Usage(format!("{warning} Confirm with --yes")));
     };
-    output.error_line(&format!("{warning} Type {name} to confirm:"))?;
-    let mut typed = String::new();
-    terminal.read_line(&mut typed)?;
-    if typed.trim() != name {
+    if typed != name {
         return Err(Failure::Usage(format!(
             "the input does not match {name}: nothing was changed"
         )));
@@ -30,31 +34,22 @@ pub(super) fn confirm(
 mod tests {
     use super::*;
     use crate::exit::Exit;
-    use crate::output::Format;
 
-    fn prompt(terminal: Option<&str>) -> (Result<(), Failure>, String) {
-        let (mut out, mut err) = (Vec::new(), Vec::new());
-        let mut output = Output::new(Format::Text, &mut out, &mut err);
-        let mut typed = terminal.map(str::as_bytes);
-        let typed = typed.as_mut().map(|typed| typed as &mut dyn BufRead);
-        let confirmed = confirm("This deletes users.", "users", typed, &mut output);
-        (confirmed, String::from_utf8(err).unwrap())
+    fn answer(typed: Option<&str>) -> Result<(), Failure> {
+        check("This deletes users.", "users", typed)
     }
 
     #[test]
     fn a_script_cannot_drop_a_keyspace_by_accident() {
-        let (confirmed, _) = prompt(None);
-        let error = confirmed.unwrap_err();
+        let error = answer(None).unwrap_err();
         assert_eq!(error.exit(), Exit::Refused);
         assert!(error.to_string().contains("--yes"), "{error}");
     }
 
     #[test]
     fn typing_the_name_confirms() {
-        let (confirmed, text) = prompt(Some("users\n"));
-        assert!(confirmed.is_ok());
-        assert!(text.contains("This deletes users. Type users"), "{text}");
-        assert!(prompt(Some("user\n")).0.is_err());
-        assert!(prompt(Some("")).0.is_err());
+        assert!(answer(Some("users")).is_ok());
+        assert!(answer(Some("user")).is_err());
+        assert!(answer(Some("")).is_err());
     }
 }

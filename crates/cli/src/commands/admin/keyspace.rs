@@ -2,7 +2,6 @@
 
 pub(crate) mod home;
 
-use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use serde_json::{Value as Json, json};
 
 use super::confirm::confirm;
 use crate::address::{PlaceName, by_region};
+use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::flags::level;
@@ -215,6 +215,7 @@ pub(crate) struct SetKeyspaceArgs {
 pub(super) async fn run(
     command: KeyspaceCommand,
     admin: &Admin,
+    context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     match command {
@@ -238,11 +239,8 @@ pub(super) async fn run(
         KeyspaceCommand::Drop { name, yes } => {
             // The node refuses to drop this one, so there is nothing to confirm.
             if !yes && name != "default" {
-                let mut stdin = std::io::stdin().lock();
-                let terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-                let terminal = terminal.then_some(&mut stdin as &mut dyn BufRead);
                 let warning = format!("This permanently deletes keyspace {name} and all its keys.");
-                confirm(&warning, &name, terminal, output)?;
+                confirm(&warning, &name, context, output).await?;
             }
             let id = admin.drop_keyspace(&name).await?;
             match output.format() {

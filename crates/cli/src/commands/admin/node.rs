@@ -1,6 +1,5 @@
 //! `latitude admin node`: removes a node from the cluster, or checks whether it can be stopped.
 
-use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -15,6 +14,7 @@ use super::nodes::{node_json, nodes_table};
 use super::plan::blocked_lines;
 use super::status::poll;
 use crate::address::Address;
+use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::human::count;
@@ -81,6 +81,7 @@ pub(super) async fn run(
     command: NodeCommand,
     client: &Client,
     to: &[Address],
+    context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let admin = &client.admin();
@@ -97,14 +98,11 @@ pub(super) async fn run(
         }
         NodeCommand::Forget { node, yes } => {
             if !yes {
-                let mut stdin = std::io::stdin().lock();
-                let terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-                let terminal = terminal.then_some(&mut stdin as &mut dyn BufRead);
                 let warning = format!(
                     "This permanently removes {node}, and loses every write that only it has. It must never run \
                      again."
                 );
-                confirm(&warning, &node.to_string(), terminal, output)?;
+                confirm(&warning, &node.to_string(), context, output).await?;
             }
             let status = admin.set_node(node, NodeState::Gone).await?;
             print(

@@ -1,7 +1,5 @@
 //! `delete --prefix`: confirms the deletion of a prefix, and reports its result.
 
-use std::io::{IsTerminal, stderr, stdin};
-
 use latitude_client::{Keyspace, ReceiptDetail, Scan};
 use serde_json::json;
 
@@ -13,6 +11,7 @@ use crate::flags::data::key_form;
 use crate::flags::session::{CommandSession, durable};
 use crate::output::human::count;
 use crate::output::{Format, Output};
+use crate::question::{ask, can_ask};
 use crate::signals::{self, StopSignals};
 use crate::text;
 
@@ -30,8 +29,7 @@ pub(super) async fn run(
     }
     let (shown, name) = (key_form(&args.data).line(&prefix), &args.data.at.keyspace);
     let which = format!("with the prefix \"{shown}\" in keyspace {name}");
-    let can_ask = stdin().is_terminal() && stderr().is_terminal();
-    if !args.yes && !can_ask {
+    if !args.yes && !can_ask() {
         return Err(Failure::Usage(format!(
             "this deletes all keys {which}: confirm with --yes, or list them first with `latitude scan --prefix`"
         )));
@@ -43,7 +41,7 @@ pub(super) async fn run(
     let scan = Scan::prefix(&prefix).keys_only();
 
     let mut deleted = 0;
-    if args.yes || confirm(&keyspace, scan, &which, output).await? {
+    if args.yes || confirm(&keyspace, scan, &which, context, output).await? {
         let mut stop = StopSignals::listen(context)?;
         let ended = tokio::select! {
             done = Box::pin(keyspace.delete_visible(&prefix, &mut deleted)) => Ok(done),
@@ -86,6 +84,7 @@ async fn confirm(
     keyspace: &Keyspace,
     scan: Scan,
     which: &str,
+    context: &Context,
     output: &mut Output<'_>,
 ) -> Result<bool, Failure> {
     let (mut next, mut keys) = (Some(scan), 0);
@@ -97,9 +96,8 @@ async fn confirm(
     if keys == 0 {
         return Ok(false);
     }
-    output.error_line(&format!("Delete {} {which}? [y/N]", count(keys, "key")))?;
-    let mut answer = String::new();
-    let is_yes = stdin().read_line(&mut answer).is_ok()
-        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
+    let question = format!("Delete {} {which}? [y/N]", count(keys, "key"));
+    let answer = ask(&question, context, output).await?;
+    let is_yes = matches!(answer.to_lowercase().as_str(), "y" | "yes");
     if is_yes { Ok(true) } else { Err(Failure::Usage("not confirmed: no key was deleted".into())) }
 }
