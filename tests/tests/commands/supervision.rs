@@ -119,6 +119,19 @@ async fn a_command_dies_if_both_its_runner_and_its_supervisor_are_killed() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux to supervise a command")]
+async fn a_lock_tells_a_killed_supervisor_from_a_killed_command() -> Result<()> {
+    with_node("supervisor-killed", async |cli, _| {
+        let (_, err) = cli.exits(137, "lock job -- kill -KILL $PPID; exec sleep 600").await?;
+        ensure!(err.contains("the supervisor of the command was killed by signal 9"), "{err}");
+        let (_, err) = cli.exits(137, "lock job -- kill -KILL $$").await?;
+        ensure!(!err.contains("supervisor"), "{err}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_deletion_of_a_prefix_says_so_and_dies_by_the_signal() -> Result<()> {
     for signal in [Signal::INT, Signal::TERM] {
         let silent = TcpListener::bind("127.0.0.1:0").await?;

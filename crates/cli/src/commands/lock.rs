@@ -1,6 +1,7 @@
 //! `latitude lock`: holds a lock, and runs a command under it.
 
 use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -207,7 +208,14 @@ async fn run_command(
         // The exit code matters more than a closed stderr.
         let _ = output.note(&guard.lost().await.message);
     }
-    Ok(Exit::of_status(status.context("the supervisor of the command cannot be awaited")?))
+    let status = status.context("the supervisor of the command cannot be awaited")?;
+    // The supervisor reports a killed command with an exit code, so this signal has killed the supervisor itself.
+    if let Some(signal) = status.signal() {
+        let _ = output.note(&format!(
+            "error: the supervisor of the command was killed by signal {signal}, so the command was killed too"
+        ));
+    }
+    Ok(Exit::of_status(status))
 }
 
 async fn hold_until_signal(
