@@ -12,7 +12,10 @@ compare_proto() {
     need_conda buf
     # The last release had no Java options. The changelog has the upgrade step.
     local new='"FILE_SAME_JAVA_MULTIPLE_FILES", "FILE_SAME_JAVA_OUTER_CLASSNAME", "FILE_SAME_JAVA_PACKAGE"'
-    local config="{\"version\": \"v1\", \"breaking\": {\"use\": [\"FILE\"], \"except\": [$new]}}"
+    # No program of a user is compiled against the protocol between nodes, so its enums may reserve old values.
+    local rules='"use": ["FILE", "ENUM_VALUE_NO_DELETE_UNLESS_NUMBER_RESERVED"],
+        "ignore_only": {"ENUM_VALUE_NO_DELETE": ["latitude/peer"]}'
+    local config="{\"version\": \"v1\", \"breaking\": {$rules, \"except\": [$new]}}"
     (cd new/proto && buf breaking --against ../../old/proto --config "$config")
 }
 
@@ -26,18 +29,23 @@ compare_go() {
     for side in old new; do
         (cd $side/sdk/go && apidiff -m -w "$SCRATCH/$side.go-api" latitude.invalid/sdk)
     done
-    # It exits with 0 whatever it finds.
-    expect "" apidiff -m -incompatible old.go-api new.go-api
+    # It exits with 0 whatever it finds. The generated client of a service may gain calls.
+    apidiff -m -incompatible old.go-api new.go-api > findings
+    expect "" sed -E '\#^- \./latitudepb\.\w+Client\.\w+: added$#d' findings
 }
 
 compare_python() {
     create_venv
-    venv/bin/pip install --quiet griffe==2.5.0
+    venv/bin/pip install --quiet griffe==2.5.0 './new/sdk/python[django]'
     (cd new && ../venv/bin/griffe check latitude --search sdk/python --against "$RELEASED") &> findings ||
         grep -q '^sdk/python/' findings || fail "griffe: $(cat findings)"
+    # The tool does not see the methods that a class inherits from Django, so Python looks for each missing one.
+    local removed='^sdk/python/latitude/django/(\w+)\.py:0: (\S+): Public object was removed$'
+    sed -nE "s#$removed#latitude.django.\1:\2#p" findings |
+        venv/bin/python -c 'import pkgutil, sys; [pkgutil.resolve_name(name.strip()) for name in sys.stdin]'
     # Generated messages take only keywords, whatever their stubs say. A private base class is no interface:
     # the tool reports separately each member that a class has lost.
-    expect "" sed -E -e '/_pb2\.py:.*__init__.*: Positional parameter was moved$/d' \
+    expect "" sed -E -e "\#$removed#d" -e '/_pb2\.py:.*__init__.*: Positional parameter was moved$/d' \
         -e '/: Base class was removed: \[[a-z_.]+\._[A-Za-z]+\] -> /d' findings
 }
 
