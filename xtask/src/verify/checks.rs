@@ -139,6 +139,8 @@ pub(super) fn all() -> Result<Vec<Check>> {
         Check::new("long", 20, "cargo xtask test --long").on(PRODUCT).on(&[
             "tests",
             "jepsen",
+            ":!tests/known-faults",
+            ":!tests/packages",
             ":!tests/verified.txt",
         ]),
     ];
