@@ -71,14 +71,14 @@ compare_rust() {
     for crate in "${crates[@]}"; do
         "$tool" semver-checks --release-type minor --baseline-rustdoc "old/rustdoc/latitude_$crate.json" \
             --current-rustdoc "new/rustdoc/latitude_$crate.json" > findings || grep -q '^Failed in:' findings
-        # The generated wire types may gain fields and variants. The service between nodes, which the SDK does not
-        # re-export, may gain calls.
-        awk '/^--- failure/ { lint = $3; listed = 0 }
-            lint ~ /^trait_(method|associated_type)_added/ && /::peer_server::Peer::/ { next }
-            listed && /^  / && !(lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { print lint $0 }
+        # The generated wire types may gain fields and variants. The SDK does not re-export the protocol between nodes.
+        awk '/^--- (failure|warning)/ { lint = $3; listed = 0 }
+            /out.latitude\.peer\./ || (lint ~ /struct_adds_field|enum_variant_added/ && /out.latitude\./) { next }
+            listed && /^  / { sub(/,? (previously )?in (file )?[^ ]+$/, ""); $1 = $1; print lint, $0 }
             /^Failed in:/ { listed = 1 }' findings >> breaks
     done
-    expect "" cat breaks
+    diff <(sed -E '/^(#|$)/d' "$ROOT/tests/packages/interfaces-rust.txt" | sort) <(sort breaks) ||
+        fail "the findings of the tool (>) differ from interfaces-rust.txt (<)"
 }
 
 git clone --quiet --shared "$ROOT" new
