@@ -98,7 +98,7 @@ need_conda() {
         command -v micromamba > /dev/null ||
             fail "$program is missing; install it, or install micromamba to get $package from conda-forge"
         step "installing $package into $prefix"
-        micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$package" > /dev/null
+        micromamba create --yes --prefix "$prefix" --override-channels --channel conda-forge "$package" > /dev/null
     fi
     PATH=$PATH:$prefix/bin
 }

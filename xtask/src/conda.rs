@@ -80,7 +80,8 @@ fn install(
 }
 
 fn download(tool: &mut Command, prefix: &Path, packages: &[&str], limit: Duration) -> Result<()> {
-    tool.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
+    // With `--quiet`, micromamba does not say why it fails.
+    tool.args(["create", "--yes", "--override-channels", "--channel", "conda-forge"]);
     let ended = process::run(tool.arg("--prefix").arg(prefix).args(packages), limit)?;
     let status = ended
         .status
