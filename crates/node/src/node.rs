@@ -336,10 +336,6 @@ async fn start_up(services: Arc<Services>, kv: Arc<AfterJoin<Kv>>) {
         return host.tasks.fail(reason);
     }
     wall_clock::settle(cluster).await;
-    if !host.clock.begin().await {
-        // The store has failed. The task that watches it stops the node.
-        return;
-    }
     host.tasks.spawn("clock bound", host.clock.clone().run());
     bootstrap.start();
     if let Err(reason) = join(&services, &kv, bootstrap.membership().await) {

@@ -55,8 +55,18 @@ struct Replies {
     witnesses: Vec<(PeerClocks, Jumps)>,
 }
 
-/// Waits until this node may issue timestamps: its clock is near real time, or near that of most nodes.
+/// Waits until this node may issue timestamps.
 pub(crate) async fn settle(cluster: &Cluster) {
+    wait_for_right_time(cluster).await;
+    // A full disk may have room at the next attempt. Any other failure of the store stops the node.
+    while !cluster.host.clock.begin().await {
+        let why = "the node is starting, but cannot write to its disk: free some space".to_string();
+        wait(cluster, why, CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits until this node's clock is near real time, or near that of most nodes.
+async fn wait_for_right_time(cluster: &Cluster) {
     let others = others_in_store(cluster);
     let (clock, size) = (cluster.host.clock.hybrid(), others.len() + 1);
     let began = Instant::now();

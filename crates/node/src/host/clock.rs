@@ -72,7 +72,7 @@ impl Clock {
         Self { inner: Arc::new(Inner { hybrid, engine, committer, raising, settled }) }
     }
 
-    /// Allows the clock to issue timestamps. Returns `false` if the store failed.
+    /// Allows the clock to issue timestamps. Returns `false` if its bound could not be persisted.
     pub(crate) async fn begin(&self) -> bool {
         self.inner.settled.store(true, Ordering::Release);
         match self.inner.hybrid.bound_to_persist() {

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use latitude_client::{Client, Level};
+use latitude_client::{Client, Level, wire};
 use latitude_consensus::SnapshotSettings;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 use latitude_types::{RangeId, Reason};
+
+use super::script;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const A_LITTLE: u64 = 1 << 20;
@@ -61,6 +63,28 @@ fn a_full_disk_rejects_writes_and_serves_reads_until_space_is_freed() {
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let after = cluster.run_client(WITHIN, |host| async move { put(&host.client, "k", "3").await });
     after.unwrap().expect("there is room again, and no node was restarted");
+}
+
+#[test]
+fn a_node_whose_disk_fills_while_it_waits_for_its_clock_serves_once_there_is_room() {
+    let mut cluster = cluster(3);
+    let get_from_n3 = |cluster: &mut Cluster| {
+        let get = script::command(Level::Strict, script::get("k"));
+        let get = wire::Command { keyspace: "default".into(), ..get };
+        cluster.run_client(WITHIN, |host| async move { host.send(3, get).await }).unwrap()
+    };
+    cluster.crash(3, Crash::Killed);
+    cluster.restart(3);
+    cluster.run_for(Duration::from_millis(300)).unwrap();
+    cluster.set_free_space(3, 0);
+    cluster.run_for(Duration::from_secs(5)).unwrap();
+    let refused = get_from_n3(&mut cluster).expect_err("the node has not started");
+
+    cluster.set_free_space(3, PLENTY);
+    cluster.run_for(Duration::from_secs(5)).unwrap();
+    get_from_n3(&mut cluster).expect("the node serves");
+    assert!(refused.to_string().contains("cannot write to its disk"), "{refused}");
+    assert_eq!(cluster.failures(), []);
 }
 
 #[test]
