@@ -59,12 +59,17 @@ pub struct Transfer {
 ///    more ranges above its fair share gives one to the replica that leads the fewest, if that makes the two
 ///    nodes more even. The fair share is the number of leaders per live node, rounded up.
 ///
+/// `ranges` are those that the calling node holds. It does not know who leads the others, so each of their voters, in
+/// `other_voters`, counts as a leader. Otherwise two nodes could each see the other as idle, and pass ranges back and
+/// forth for as long as the preferred leader is down.
+///
 /// A node is the source or target of at most `per_node_max` transfers at once, including those in progress. A
 /// failed transfer leaves its range without a leader for a while, so many transfers on one node could leave
 /// much of the data without a leader. The limit for urgent ranges is 16 times as high.
 pub fn rebalance_leaders(
     nodes: &[NodeInfo],
     ranges: &[RangeInfo],
+    other_voters: impl IntoIterator<Item = NodeId>,
     per_node_max: usize,
 ) -> Vec<Transfer> {
     let mut ranges: Vec<&RangeInfo> = ranges.iter().collect();
@@ -75,11 +80,17 @@ pub fn rebalance_leaders(
             plan.propose(range, preferred);
         }
     }
+    ranges.retain(|range| range.replicas.first().is_some_and(|first| !plan.is_live(first.node)));
+    if ranges.is_empty() {
+        // The usual case, in which `other_voters` need not visit every range of the cluster.
+        return plan.transfers;
+    }
+    for voter in other_voters {
+        plan.nodes.entry(voter).and_modify(|node| node.leaders += 1);
+    }
     for range in &ranges {
         let Some(leader) = range.leader else { continue };
-        let preferred_is_live =
-            range.replicas.first().is_none_or(|replica| plan.is_live(replica.node));
-        if preferred_is_live || plan.leaders_of(leader) < plan.fair_share + 2 {
+        if plan.leaders_of(leader) < plan.fair_share + 2 {
             continue;
         }
         let fewer = range
@@ -232,6 +243,17 @@ mod tests {
         })
     }
 
+    /// As on a real node, which counts the ranges that it holds, and can transfer those that it leads.
+    fn proposed_by(own: NodeId, nodes: &[NodeInfo], ranges: &[RangeInfo]) -> Vec<Transfer> {
+        let is_held = |range: &RangeInfo| range.replicas.iter().any(|replica| replica.node == own);
+        let (mut held, others): (Vec<_>, Vec<_>) = ranges.iter().cloned().partition(is_held);
+        for range in held.iter_mut().filter(|range| range.leader != Some(own)) {
+            range.replicas.clear();
+        }
+        let other_voters = others.iter().flat_map(|range| &range.replicas).map(|it| it.node);
+        rebalance_leaders(nodes, &held, other_voters, 1)
+    }
+
     #[test]
     fn urgent_ranges_move_first_and_in_larger_numbers() {
         let nodes = [1, 2].map(|id| NodeInfo {
@@ -254,7 +276,8 @@ mod tests {
                 transferring_to: None,
             };
             let ranges: Vec<_> = (1..=100).map(range).collect();
-            rebalance_leaders(&nodes, &ranges, 4).iter().map(|transfer| transfer.range.0).collect()
+            let transfers = rebalance_leaders(&nodes, &ranges, [], 4);
+            transfers.iter().map(|transfer| transfer.range.0).collect()
         };
         assert_eq!(moved(99), [99, 100, 1, 2]);
         assert_eq!(moved(11), Vec::from_iter(11..=74));
@@ -266,7 +289,7 @@ mod tests {
             nodes in nodes(), ranges in ranges(), per_node_max in 0usize..4
         ) {
             let live = |id| nodes.iter().any(|node| node.id == id && node.live);
-            let transfers = rebalance_leaders(&nodes, &ranges, per_node_max);
+            let transfers = rebalance_leaders(&nodes, &ranges, [], per_node_max);
             for transfer in &transfers {
                 let range = ranges.iter().find(|range| range.id == transfer.range).unwrap();
                 prop_assert_eq!(range.leader, Some(transfer.from));
@@ -290,7 +313,7 @@ mod tests {
             }
         }
 
-        /// Applying the proposals repeatedly reaches a state without proposals: no leader moves back and
+        /// Applying the nodes' proposals repeatedly reaches a state without proposals: no leader moves back and
         /// forth.
         #[test]
         fn rebalancing_converges(nodes in nodes(), mut ranges in ranges()) {
@@ -299,7 +322,8 @@ mod tests {
             }
             let mut rounds = 0;
             loop {
-                let transfers = rebalance_leaders(&nodes, &ranges, 1);
+                let transfers: Vec<_> =
+                    nodes.iter().flat_map(|node| proposed_by(node.id, &nodes, &ranges)).take(1).collect();
                 if transfers.is_empty() { break }
                 for transfer in transfers {
                     let range = ranges.iter_mut().find(|range| range.id == transfer.range).unwrap();

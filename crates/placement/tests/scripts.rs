@@ -155,7 +155,7 @@ impl goldenscript::Runner for Runner {
             }
             Command::Rebalance { per_node, dry } => {
                 let ranges: Vec<_> = self.ranges.values().cloned().collect();
-                let transfers = rebalance_leaders(&self.nodes(), &ranges, *per_node);
+                let transfers = rebalance_leaders(&self.nodes(), &ranges, [], *per_node);
                 for transfer in &transfers {
                     writeln!(out, "{}: {} → {}", transfer.range, transfer.from, transfer.to)?;
                     if !dry {

@@ -101,14 +101,10 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
     let Ok(own) = control.cluster.node() else { return };
     let directory = control.cluster.catalog.current();
     let handles = control.replicas.all();
-    let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut ranges = Vec::with_capacity(handles.len());
     for handle in &handles {
         let status = handle.group.status();
         let leader = status.leadership.leader.map(|replica| replica.node);
-        if let Some(leader) = leader {
-            *led.entry(leader).or_default() += 1;
-        }
         // Only the leader knows which followers have caught up, and only it can transfer. But ranges led
         // elsewhere must be counted. Otherwise each node would see its peers as idle, and leaderships would
         // bounce between them.
@@ -160,12 +156,14 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         .map(|record| {
             let mut info = node_info(record);
             info.live = record.id == own || is_node_fit(&control.cluster, record.id);
-            info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
         .collect();
+    let elsewhere = directory.ranges().filter(|range| range.replica_on(own).is_none());
+    let other_voters = elsewhere.flat_map(|range| &range.voters).map(|voter| voter.node);
+    let planned = rebalance_leaders(&nodes, &ranges, other_voters, TRANSFERS_MAX);
     let mut by_target: BTreeMap<NodeId, Vec<Replica>> = BTreeMap::new();
-    for Transfer { range, to, .. } in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX) {
+    for Transfer { range, to, .. } in planned {
         in_cooldown.insert(range, Instant::now());
         if control.cluster.leases.are_in_use() {
             Mark::TransferUnderLease.hit();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use latitude_client::{Level, RangeId, wire};
+use latitude_client::{Event, Level, RangeId, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
@@ -303,6 +303,31 @@ fn a_slow_leader_stays_without_a_fit_voter_and_is_not_slow_without_peers() {
             let found = test.host.client.status_of("node-3:7400").await?.health.unwrap_or_default();
             ensure!(found.problems.concat().contains("n3 is slow") == is_slow, "{found:?}");
         }
+        Ok(())
+    });
+}
+
+/// Each node holds only some ranges, so it sees only some leaders of its peers.
+#[test]
+fn leaders_settle_and_keys_expire_while_one_of_five_nodes_is_down() {
+    let tick = Duration::from_millis(10);
+    let layout = Layout { tick, near: (tick, tick), ..layout(1, 5) };
+    play(layout, wire::CreateKeyspaceRequest { ranges: 25, ..Default::default() }, async |test| {
+        let terms = async || -> Result<Vec<u64>> {
+            let ranges = test.host.client.admin().ranges(KEYSPACE).await?;
+            Ok(ranges.iter().map(|range| range.term).collect())
+        };
+        let [leader, ..] = test.nodes_of("k").await?;
+        test.on(move |cluster| cluster.crash(leader, Crash::Killed)).await;
+        sleep(10 * SECOND).await;
+        let settled = terms().await?;
+        test.strict().with_ttl(SECOND).put("k", "v").await?;
+        let mut watch = test.strict().watch_span("k", None::<&str>).await?;
+        sleep(8 * SECOND).await;
+        let later = terms().await?;
+        ensure!(later == settled, "the terms {settled:?} became {later:?}");
+        let events = watch.barrier().await?;
+        ensure!(matches!(events[..], [Event::Delete { .. }]), "{events:?}");
         Ok(())
     });
 }
