@@ -112,20 +112,21 @@ func (c *Client) runWith(ctx context.Context, command *pb.Command, o *options) (
 	command.MaxStalenessMs, command.AckReplicas, command.Receipt = o.maxStaleness, o.ackReplicas, o.receipt
 	command.Traceparent = o.traceparent
 	o.warnOfUnused(command)
+	// A write that needs the log ignores a weaker default of the handle, and never falls back.
+	levelIfLogNeeded := o.level
+	if o.given&levelOption == 0 {
+		levelIfLogNeeded = pb.Level_LEVEL_STRICT
+	}
 	if isConditional(command) {
-		// Conditions need the log, so they ignore a weaker default of the handle.
-		command.Accept = nil
-		if o.given&levelOption == 0 {
-			command.Level = pb.Level_LEVEL_STRICT
-		}
+		command.Level, command.Accept = levelIfLogNeeded, nil
 	}
 	c = c.pinned()
 	deadline := deadlineOf(ctx, o.timeout)
 	trace := c.traceCommand(ctx, command)
 	reply, err := c.executeIn(ctx, trace, command, deadline)
-	if errors.Is(err, Reason("LEVEL_NOT_FOR_CONDITION")) && o.given&levelOption == 0 && !errors.Is(err, ErrUnknownOutcome) {
+	if errors.Is(err, Reason("LEVEL_NOT_FOR_CONDITION")) && command.Level != levelIfLogNeeded && !errors.Is(err, ErrUnknownOutcome) {
 		// Only the node knows that the type needs the log, as for the delete of a counter.
-		command.Level, command.Accept = pb.Level_LEVEL_STRICT, nil
+		command.Level, command.Accept = levelIfLogNeeded, nil
 		reply, err = c.executeIn(ctx, trace, command, deadline)
 	}
 	trace.end(reply, err)

@@ -103,7 +103,7 @@ class Call:
         If the command has an id from `Ids.reserve`, no attempt gets another.
         """
         self._reserved_id = copy.copy(command.id) if command.HasField("id") else None
-        self._names_level = names_level
+        self._level_if_log_needed = command.level if names_level else types.LEVEL_STRICT
         self._context, self._command, self._deadline = context, command, deadline
         self._first_generation = context.generation_of_call()
         self._generation = self._first_generation or 0
@@ -273,7 +273,7 @@ class Call:
                 self.close()
                 self._is_unknown, self._began, link, last = False, 0, None, None
             # The errors of an earlier level, session or id do not describe the next attempts.
-            if self._resets_session(outcome) or self._becomes_strict(outcome) or self._falls_back(outcome):
+            if self._resets_session(outcome) or self._goes_to_log(outcome) or self._falls_back(outcome):
                 last = None
                 continue
             if link is not None and self._repairs_id(link, outcome):
@@ -434,12 +434,13 @@ class Call:
         uses_log = self._command.level in _detour.LOG_LEVELS
         return error.reason in _NO_ROOM and not uses_log and self._context.nodes.leave_full(link)
 
-    def _becomes_strict(self, error: types.Error) -> bool:
+    def _goes_to_log(self, error: types.Error) -> bool:
         """Only the node knows that a write needs the log because of its keyspace's type, as a counter's delete does."""
-        if error.reason != "LEVEL_NOT_FOR_CONDITION" or self._names_level or self._is_unknown:
+        level = self._level_if_log_needed
+        if error.reason != "LEVEL_NOT_FOR_CONDITION" or self._command.level == level or self._is_unknown:
             return False
         self.close()
-        self._command.level, self._names_level, self._weaker = types.LEVEL_STRICT, True, []
+        self._command.level, self._weaker = level, []
         return True
 
     def _falls_back(self, error: types.Error) -> bool:

@@ -121,6 +121,7 @@ class Call {
   readonly #joinsTokens: boolean;
   readonly #keyspace: string | undefined;
   readonly #weaker: Level[];
+  readonly #levelIfLogNeeded: Level;
   readonly #mayTakeLong: boolean;
   #route: Route;
   /** Whether the last attempt has used the detour. */
@@ -156,6 +157,7 @@ class Call {
     this.#isUrgent = URGENT.includes(operation?.case ?? "");
     this.#isRenewal = operation?.case === "renewLock";
     this.#acceptsWeaker = accept.length > 0;
+    this.#levelIfLogNeeded = command.hasDefaultLevel ? Level.STRICT : level;
     this.#backoff = new Backoff(context.nodes.budget, deadline, signal);
     this.#joinsTokens = operation?.case === "join" && Boolean(operation.value.tokens?.length);
     this.#keyspace = command.keyspace;
@@ -199,7 +201,7 @@ class Call {
           this.#endId();
           [this.#isUnknown, this.#began, last] = [false, now(), undefined];
         }
-        const isRenewed = this.#resetsSession(outcome) || this.#fallsBack(outcome) || this.#becomesStrict(outcome);
+        const isRenewed = this.#resetsSession(outcome) || this.#fallsBack(outcome) || this.#goesToLog(outcome);
         if (isRenewed || this.#repairsId(outcome)) {
           // The errors of an earlier session, level or id do not describe the next attempts.
           last = undefined;
@@ -462,11 +464,11 @@ class Call {
   }
 
   /** Only the node knows that the type needs the log, as for the delete of a counter. */
-  #becomesStrict({ reason }: Failure): boolean {
-    if (reason !== "LEVEL_NOT_FOR_CONDITION" || !this.#route.command.hasDefaultLevel) return false;
+  #goesToLog({ reason }: Failure): boolean {
+    if (reason !== "LEVEL_NOT_FOR_CONDITION" || this.#level === this.#levelIfLogNeeded) return false;
     if (this.#isUnknown || usesLog(this.#level)) return false;
     this.#weaker.length = 0;
-    this.#changeLevel(Level.STRICT);
+    this.#changeLevel(this.#levelIfLogNeeded);
     return true;
   }
 

@@ -1,6 +1,7 @@
 //! The rules for clients, checked against nodes whose replies the test writes.
 
 mod delete_prefix;
+mod fallbacks;
 mod home;
 mod later_writes;
 mod load;

@@ -349,6 +349,10 @@ impl Inner {
                 }
                 Err(error) => error,
             };
+            // Only the node knows that a write needs the log because of its keyspace's type, as an add to a register does.
+            if error.reason == Reason::LevelNotForCondition && fallback_reason.is_some() {
+                return self.run_at_level(call, Instant::now(), deadline, false).await;
+            }
             // A range without a quorum can fill the client's own queue, whose error has no `retry_after`.
             let was_queued = error.reason == Reason::TooManyRequests && error.retry_after.is_none();
             let can_fall_back = (was_queued
