@@ -98,7 +98,7 @@ pub(crate) enum AdminCommand {
     /// Erase deleted data from the files of all nodes
     ///
     /// Exits with 0 once no store has a key or value that was deleted, overwritten, expired or dropped before the
-    /// call, with --keyspace only in that keyspace. That takes at least ten minutes after a deletion. Exits with 1 if places remain that only you can clear,
+    /// call, with --keyspace only in that keyspace. A deleted key delays it by up to ten minutes. It drops all earlier kept changes, also those of keys that exist. Exits with 1 if places remain that only you can clear,
     /// and with 3 if --wait ends first: the purge then continues. It does not change backups, exports or logs.
     Purge(purge::PurgeArgs),
     /// List the nodes that accept local (causal and eventual) writes, and how far these are folded into the

@@ -8,8 +8,8 @@ use crate::units::Lifetime;
 /// The time to live of a write.
 #[derive(Args, Debug)]
 pub(crate) struct TtlFlag {
-    /// Expire the key this long after the write, like 30s, 15m, 12h or 7d [default: the keyspace's default
-    /// TTL, or else no expiry]
+    /// Expire the key this long after the write, like 30s, 15m, 12h or 7d. Without it, the keyspace's TTL applies.
+    /// If there is none, a put of a register removes the expiry, and other writes keep it. An add to a register always keeps it
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
     ttl: Option<Lifetime>,
 }
