@@ -21,8 +21,8 @@ pub struct RangeInfo {
     pub replicas: Vec<ReplicaInfo>,
     /// The leader's node, if the range has a leader.
     pub leader: Option<NodeId>,
-    /// Whether the configuration is joint.
-    pub is_joint: bool,
+    /// Whether the range moves or merges. It then keeps its leader.
+    pub is_changing: bool,
     /// Whether clients notice a misplaced leader: the range is busy, or its keyspace has a leader preference.
     pub is_urgent: bool,
     /// The target of a leadership transfer in progress. The caller may leave an abandoned transfer here, to
@@ -165,8 +165,8 @@ impl Plan {
     /// Proposes a leadership transfer to `to`, if another node leads the range and a transfer is allowed now.
     fn propose(&mut self, range: &RangeInfo, to: &ReplicaInfo) {
         let Some(from) = range.leader else { return };
-        let is_changing = range.is_joint || range.transferring_to.is_some();
-        if is_changing || from == to.node || !self.can_lead(to) {
+        let is_held = range.is_changing || range.transferring_to.is_some();
+        if is_held || from == to.node || !self.can_lead(to) {
             return;
         }
         let to = to.node;
@@ -218,7 +218,7 @@ mod tests {
             prop::bool::weighted(0.1),
             prop::option::weighted(0.1, 0usize..3),
         )
-            .prop_map(|(ids, flags, leader, is_joint, to)| RangeInfo {
+            .prop_map(|(ids, flags, leader, is_changing, to)| RangeInfo {
                 id: RangeId(0),
                 replicas: ids
                     .iter()
@@ -230,7 +230,7 @@ mod tests {
                     })
                     .collect(),
                 leader: leader.map(|i| NodeId(ids[i])),
-                is_joint,
+                is_changing,
                 is_urgent: false,
                 transferring_to: to.map(|i| NodeId(ids[i])),
             })
@@ -271,7 +271,7 @@ mod tests {
                 id: RangeId(id),
                 replicas: replicas.to_vec(),
                 leader: Some(NodeId(2)),
-                is_joint: false,
+                is_changing: false,
                 is_urgent: id >= first_urgent,
                 transferring_to: None,
             };
@@ -293,7 +293,7 @@ mod tests {
             for transfer in &transfers {
                 let range = ranges.iter().find(|range| range.id == transfer.range).unwrap();
                 prop_assert_eq!(range.leader, Some(transfer.from));
-                prop_assert!(!range.is_joint && range.transferring_to.is_none());
+                prop_assert!(!range.is_changing && range.transferring_to.is_none());
                 let to = range.replicas.iter().find(|replica| replica.node == transfer.to).unwrap();
                 prop_assert!(to.is_voter && to.is_fit && live(to.node));
                 prop_assert!(transfer.from != transfer.to && live(transfer.from));
@@ -333,7 +333,7 @@ mod tests {
                 prop_assert!(rounds <= 2 * ranges.len(), "still moving");
             }
             // A preferred leader that is live and able to lead ends up as the leader.
-            for range in ranges.iter().filter(|range| !range.is_joint) {
+            for range in ranges.iter().filter(|range| !range.is_changing) {
                 let first = range.replicas[0];
                 let leads = |id| nodes.iter().any(|node| node.id == id && node.live);
                 let can = first.is_voter && first.is_fit && leads(first.node);

@@ -147,7 +147,7 @@ impl goldenscript::Runner for Runner {
                     id: RangeId(*id),
                     replicas: replicas.iter().map(replica).collect(),
                     leader: leader.map(NodeId),
-                    is_joint: *joint,
+                    is_changing: *joint,
                     is_urgent: false,
                     transferring_to: to.map(NodeId),
                 };

@@ -113,7 +113,7 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             id,
             replicas,
             leader,
-            is_joint: false,
+            is_changing: false,
             is_urgent: false,
             transferring_to: None,
         };
@@ -124,7 +124,7 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
         let record = directory.range(handle.id()).unwrap_or(&handle.record);
         let is_changing =
             record.next().is_some() || !record.leaving().is_empty() || record.merging().is_some();
-        let is_held = is_changing || in_cooldown.contains_key(&handle.id());
+        let is_held = in_cooldown.contains_key(&handle.id());
         if record.voters.first() == Some(&handle.group.replica()) && !is_held {
             // The range stays with its preferred leader, so its voters need no rating.
             ranges.push(only_counted);
@@ -145,7 +145,8 @@ async fn balance(control: &Control, in_cooldown: &mut BTreeMap<RangeId, Instant>
             id: handle.id(),
             replicas: replicas.collect(),
             leader,
-            is_joint: status.joint,
+            // A dead replica keeps leaving until its node returns, so this must not count as a transfer.
+            is_changing: status.joint || is_changing,
             is_urgent: directory.prefer(record.keyspace).is_some()
                 || control.kv.meters.read(handle, Meter::is_busy) == Some(true),
             transferring_to: is_held.then_some(own),

@@ -331,3 +331,30 @@ fn leaders_settle_and_keys_expire_while_one_of_five_nodes_is_down() {
         Ok(())
     });
 }
+
+#[test]
+fn ranges_that_wait_for_a_dead_replica_do_not_keep_the_others_from_their_preferred_leaders() {
+    let tick = Duration::from_millis(10);
+    let (near, replace_after) = ((tick, tick), 10 * SECOND);
+    let layout = Layout { tick, near, rebalance: true, replace_after, ..layout(1, 5) };
+    play(layout, wire::CreateKeyspaceRequest { ranges: 25, ..Default::default() }, async |test| {
+        let ranges = async || test.host.client.admin().ranges(KEYSPACE).await;
+        let is_on_n5 = |range: &wire::RangeStatus| range.replicas.iter().any(|it| it.node == 5);
+        let prefers_n4 = |range: &wire::RangeStatus| range.replicas[0].node == 4;
+        test.on(|cluster| cluster.crash(5, Crash::Killed)).await;
+        while ranges().await?.iter().any(|range| is_on_n5(range) && range.replicas.len() < 4) {
+            sleep(SECOND).await;
+        }
+        test.on(|cluster| cluster.terminate(4)).await;
+        test.until("n4 has stopped", |cluster| !cluster.is_up(4)).await?;
+        let mut healthy = ranges().await?;
+        healthy.retain(|range| prefers_n4(range) && !is_on_n5(range) && range.leader != 4);
+        ensure!(!healthy.is_empty(), "n4 has lost no healthy range");
+        test.on(|cluster| cluster.restart(4)).await;
+        sleep(15 * SECOND).await;
+        let mut stuck = ranges().await?;
+        stuck.retain(|range| prefers_n4(range) && !is_on_n5(range) && range.leader != 4);
+        ensure!(stuck.is_empty(), "{stuck:?}");
+        Ok(())
+    });
+}
